@@ -14,8 +14,7 @@ use std::time::Duration;
 use annulus_membership::{Hello, HelloError};
 use annulus_node::Input;
 use annulus_protocol::{
-    FrameError, FrameReader, HEARTBEATS_SINCE, Handshake, HandshakeError, Heartbeat, Message, MessageError, Opening,
-    PACKED_SINCE, Refused, Unpacker, negotiate,
+    FrameError, FrameReader, Handshake, HandshakeError, Heartbeat, Message, MessageError, Opening, Refused, Unpacker,
 };
 use annulus_ring::NodeId;
 use annulus_security::{Actor, AuditEvent, HandshakeError as TlsError, Opened, Port, Presented, Stream};
@@ -82,8 +81,6 @@ struct Leaving;
 /// A connection after the handshake.
 struct Greeted {
     hello: Hello,
-    /// The protocol version that both nodes speak.
-    protocol: u16,
     /// Set if the peer is in another region: how long a message takes.
     distance: Option<Duration>,
     frames: FrameReader,
@@ -229,10 +226,14 @@ impl Acceptor {
             return Err(turn_away(socket, why).await);
         }
         let theirs = loop {
-            match handshake.opening()? {
-                Some(Opening::Hello(theirs)) => break theirs,
-                Some(Opening::Refused(refused)) => return Err(PeerError::Refused(refused)),
-                None => {}
+            match handshake.opening() {
+                Ok(Some(Opening::Hello(theirs))) => break theirs,
+                Ok(Some(Opening::Refused(refused))) => return Err(PeerError::Refused(refused)),
+                Ok(None) => {}
+                Err(error @ HandshakeError::OtherProtocol { .. }) => {
+                    return Err(refuse(socket, Duration::ZERO, Refused::new(error.to_string())).await);
+                }
+                Err(error) => return Err(error.into()),
             }
             if socket.read_buf(handshake.space()).await? == 0 {
                 return Ok(None);
@@ -252,40 +253,32 @@ impl Acceptor {
             tokio::time::sleep(latency).await;
         }
         let mine = self.node.answer(&theirs);
-        let judged = match self.node.check_call(&theirs) {
-            Ok(()) => negotiate(&mine, &theirs),
+        match self.node.check_call(&theirs) {
+            Ok(()) => {
+                answer(socket, latency, Opening::Hello(mine)).await?;
+                Ok(Some(Greeted {
+                    hello: theirs,
+                    distance: is_far.then_some(latency),
+                    frames: handshake.into_frames(),
+                }))
+            }
             // The caller learns from the answer who is here, and closes the connection.
             Err(HelloError::Myself | HelloError::ForAnother { .. }) => {
                 answer(socket, latency, Opening::Hello(mine)).await?;
-                return Ok(None);
+                Ok(None)
             }
             // The caller looks for the process that may have taken its place, or was given its name by mistake.
             Err(error @ HelloError::MyName { .. }) => {
                 answer(socket, latency, Opening::Hello(mine)).await?;
-                return Err(PeerError::Refused(Refused::new(error.to_string())));
+                Err(PeerError::Refused(Refused::new(error.to_string())))
             }
             Err(error) => {
                 let refused = Refused::new(error.to_string());
-                Err(match error {
+                let refused = match error {
                     HelloError::NameTaken { known, .. } => refused.because_of(known),
                     _ => refused,
-                })
-            }
-        };
-        match judged {
-            Ok(protocol) => {
-                answer(socket, latency, Opening::Hello(mine)).await?;
-                let frames = handshake.into_frames();
-                Ok(Some(Greeted {
-                    hello: theirs,
-                    protocol,
-                    distance: is_far.then_some(latency),
-                    frames,
-                }))
-            }
-            Err(refused) => {
-                answer(socket, latency, Opening::Refused(refused.clone())).await?;
-                Err(PeerError::Refused(refused))
+                };
+                Err(refuse(socket, latency, refused).await)
             }
         }
     }
@@ -293,26 +286,25 @@ impl Acceptor {
     async fn run_connection(&self, socket: Stream, greeted: Greeted) -> Result<(), PeerError> {
         let Greeted {
             hello,
-            protocol,
             distance,
             frames,
         } = greeted;
         let frames = match distance {
-            Some(_) if protocol >= PACKED_SINCE => Unpacker::packed(frames),
+            Some(_) => Unpacker::packed(frames),
             _ => Unpacker::plain(frames),
         };
         let from = hello.record.id();
         let (keep_open, replaced) = oneshot::channel();
         self.inbox.push(Input::Accepted { hello: Box::new(hello) });
         let (reader, mut writer) = tokio::io::split(socket);
-        let mut reading = pin!(self.read_messages(reader, from, (frames, protocol), keep_open));
+        let mut reading = pin!(self.read_messages(reader, from, frames, keep_open));
         tokio::select! {
             ended = &mut reading => return ended,
             told = replaced => match told {
                 Ok(Leaving) => {}
                 Err(_) => return Ok(()),
             },
-            never = self.send_heartbeats(from, &mut writer, distance.filter(|_| protocol >= HEARTBEATS_SINCE)) => never,
+            never = self.send_heartbeats(from, &mut writer, distance) => never,
         }
         // Closes one direction of the connection. If that fails, so does reading.
         tokio::join!(writer.shutdown(), reading).1
@@ -344,14 +336,14 @@ impl Acceptor {
         &self,
         mut socket: ReadHalf<Stream>,
         from: NodeId,
-        (mut frames, protocol): (Unpacker, u16),
+        mut frames: Unpacker,
         keep_open: oneshot::Sender<Leaving>,
     ) -> Result<(), PeerError> {
         let mut keep_open = Some(keep_open);
         loop {
             while let Some(frame) = frames.next_frame()? {
                 let bytes = frame.len();
-                self.inbox.push_message(from, Message::decode(frame, protocol)?, bytes);
+                self.inbox.push_message(from, Message::decode(frame)?, bytes);
                 if let Some(keep_open) = keep_open.take() {
                     self.keep_open.borrow_mut().insert(from, keep_open);
                 }
@@ -386,6 +378,14 @@ async fn beat(mut heartbeats: watch::Receiver<Option<Heartbeat>>, mut socket: im
         if send(&mut socket, &out).await.is_err() {
             return;
         }
+    }
+}
+
+/// Tells the caller why it is refused.
+async fn refuse(socket: &mut Stream, latency: Duration, refused: Refused) -> PeerError {
+    match answer(socket, latency, Opening::Refused(refused.clone())).await {
+        Ok(()) => PeerError::Refused(refused),
+        Err(error) => error,
     }
 }
 

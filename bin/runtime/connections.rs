@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use annulus_membership::{Contact, Hello};
 use annulus_node::Input;
-use annulus_protocol::{FrameReader, HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES, Message, PeerRelay};
+use annulus_protocol::{FrameReader, Heartbeat, MAX_HEARTBEAT_BYTES, Message, PeerRelay};
 use annulus_ring::NodeId;
 use annulus_security::{Opened, Security};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -72,8 +72,6 @@ pub(super) struct Dialled {
     pub(super) address: SocketAddr,
     /// The peer's answer.
     pub(super) hello: Hello,
-    /// The protocol version that both nodes speak.
-    pub(super) protocol: u16,
     /// Whether the peer is in another region.
     pub(super) is_far: bool,
 }
@@ -107,8 +105,6 @@ pub(crate) struct Connections {
 struct Connection {
     /// The peer's incarnation.
     incarnation: u64,
-    /// The protocol version that both nodes speak.
-    protocol: u16,
     outbox: Outbox,
     /// Only to another region.
     cross_region: Option<CrossRegion>,
@@ -220,7 +216,7 @@ impl Connections {
                 return 0;
             }
         }
-        match connection.outbox.append(message, connection.protocol) {
+        match connection.outbox.append(message) {
             Ok(bytes) => {
                 let cross_region = connection.cross_region.as_ref();
                 if let Some(pause) =
@@ -317,11 +313,10 @@ impl Connections {
         let latency = Some(self.regions.latency).filter(|latency| dialled.is_far && !latency.is_zero());
         let cross_region = dialled.is_far.then(|| {
             let traffic = self.regions.cross_region.to(&dialled.hello.record.member.region);
-            CrossRegion::new(traffic, self.regions.bandwidth, dialled.protocol)
+            CrossRegion::new(traffic, self.regions.bandwidth)
         });
         let connection = Rc::new(Connection {
             incarnation: dialled.hello.record.incarnation,
-            protocol: dialled.protocol,
             outbox: Outbox::default(),
             cross_region,
             delay: latency.map(DelayLine::new),
@@ -349,7 +344,7 @@ impl Connections {
     async fn send_until_broken(&self, peer: NodeId, connection: &Connection, socket: Opened) -> String {
         let (reader, writer) = tokio::io::split(socket.stream);
         let closed = async {
-            if connection.cross_region.is_some() && connection.protocol >= HEARTBEATS_SINCE {
+            if connection.cross_region.is_some() {
                 self.hear_heartbeats(peer, reader).await
             } else {
                 closed(reader).await

@@ -9,7 +9,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulus_protocol::{MAX_PART_BYTES, PACKED_SINCE, Packer};
+use annulus_protocol::{MAX_PART_BYTES, Packer};
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
@@ -72,8 +72,6 @@ pub(super) struct CrossRegion {
     pub(super) traffic: Rc<Traffic>,
     /// Bytes per second to the whole region. 0 if there is no limit.
     limit: u64,
-    /// Whether the peer understands packed frames.
-    packs: bool,
     /// Since when the oldest message waits.
     waits_since: Cell<Option<Instant>>,
     /// When the write in progress began.
@@ -94,11 +92,10 @@ struct Written {
 }
 
 impl CrossRegion {
-    pub(super) fn new(traffic: Rc<Traffic>, limit: u64, protocol: u16) -> CrossRegion {
+    pub(super) fn new(traffic: Rc<Traffic>, limit: u64) -> CrossRegion {
         CrossRegion {
             traffic,
             limit,
-            packs: protocol >= PACKED_SINCE,
             waits_since: Cell::default(),
             writes_since: Cell::default(),
             written: Cell::default(),
@@ -112,7 +109,7 @@ impl CrossRegion {
         loop {
             outbox.take(&mut batch).await;
             let waits_since = self.waits_since.take();
-            let packs = self.packs && batch.len() >= LEAST_PACKED_BYTES && packer.packs(batch.len());
+            let packs = batch.len() >= LEAST_PACKED_BYTES && packer.packs(batch.len());
             // In parts, to see how fast the connection takes them.
             for part in batch.chunks(MAX_PART_BYTES) {
                 packed.clear();
@@ -188,14 +185,13 @@ impl CrossRegion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use annulus_protocol::PROTOCOL_MAX;
 
     const MIB: usize = 1 << 20;
 
     #[test]
     fn a_connection_is_full_while_more_was_sent_than_the_limit_allows() {
         let traffic = Rc::new(Traffic::default());
-        let connection = || CrossRegion::new(Rc::clone(&traffic), MIB as u64, PROTOCOL_MAX);
+        let connection = || CrossRegion::new(Rc::clone(&traffic), MIB as u64);
         let (one, other) = (connection(), connection());
         assert_eq!(one.on_queued(MIB / 8, MIB / 8), None);
         let pause = one.on_queued(2 * MIB, 2 * MIB);
@@ -212,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_connection_without_a_limit_is_full_if_it_takes_little() {
-        let connection = CrossRegion::new(Rc::default(), 0, PROTOCOL_MAX);
+        let connection = CrossRegion::new(Rc::default(), 0);
         assert_eq!(
             connection.on_queued(32 * MIB, 32 * MIB),
             None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_membership::{Contact, Hello, HelloError};
 use annulus_node::Input;
-use annulus_protocol::{Handshake, HandshakeError, Opening, Refused, negotiate};
+use annulus_protocol::{Handshake, HandshakeError, Opening, Refused};
 use annulus_ring::NodeId;
 use annulus_security::{HandshakeError as TlsError, Opened, Port, Stream};
 use rand::RngExt;
@@ -44,7 +44,7 @@ enum DialError {
     NoAddress,
     #[error("the peer closed the connection during the handshake")]
     Closed,
-    /// The answer is not from a node, or from one with an incompatible protocol.
+    /// The answer is not from a node, or from one of another protocol.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     #[error("the peer refuses this node: {0}")]
@@ -252,13 +252,11 @@ async fn dial(connections: &Connections, contact: &Contact, address: SocketAddr)
         Err(error @ HelloError::AddedAfterBackup { .. }) => return Err(DialError::KeptOut(error)),
         Err(error) => return Err(DialError::Unwanted(Refused::new(error.to_string()))),
     }
-    let protocol = negotiate(&mine, &hello).map_err(DialError::Unwanted)?;
     Ok(Dialled {
         socket,
         address,
         is_far: are_far(&mine, &hello),
         hello,
-        protocol,
     })
 }
 

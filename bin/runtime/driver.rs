@@ -265,17 +265,10 @@ impl Driver<'_> {
                 priority,
                 fetches,
             } => self.readers.add(ticket, priority, fetches),
-            Effect::Formed {
-                cluster,
-                copies,
-                has_had_links,
-                needs_format_6,
-            } => {
+            Effect::Formed { cluster, copies } => {
                 let mut directory = self.directory.borrow_mut();
                 let bound = directory.bind_cluster(&cluster);
                 let noted = bound.and_then(|()| copies.map_or(Ok(()), |copies| directory.note_copies(copies)));
-                let noted = noted.and_then(|()| if has_had_links { directory.note_links() } else { Ok(()) });
-                let noted = noted.and_then(|()| if needs_format_6 { directory.note_pin() } else { Ok(()) });
                 noted.map_err(|error| match error {
                     DirectoryError::Away { .. } | DirectoryError::Io { .. } => Ended::DiskFailed(error.to_string()),
                     error => Ended::Refused(error.to_string()),

@@ -40,15 +40,15 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds a message to the next write, and returns its size in bytes. `protocol` is the version that the connection uses.
-    pub(crate) fn append(&self, message: &Message, protocol: u16) -> Result<usize, OutboxError> {
+    /// Adds a message to the next write, and returns its size in bytes.
+    pub(crate) fn append(&self, message: &Message) -> Result<usize, OutboxError> {
         let mut waiting = self.waiting.borrow_mut();
         let (length, before) = (waiting.len(), waiting.len() + self.writing.get());
         // One message may exceed the limit. Otherwise a message larger than the limit could never be sent.
         if before > MAX_OUTBOX_BYTES {
             return Err(OutboxError::Full { waiting: before });
         }
-        append_frame(&mut waiting, |out| message.encode(out, protocol))?;
+        append_frame(&mut waiting, |out| message.encode(out))?;
         // The writer takes all messages when it wakes up, so only the first must wake it.
         if length == 0 {
             self.filled.notify_one();
@@ -92,7 +92,7 @@ impl Outbox {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use annulus_protocol::{FrameReader, MAX_FRAME_BYTES, PROTOCOL_MAX};
+    use annulus_protocol::{FrameReader, MAX_FRAME_BYTES};
     use bytes::Bytes;
     use tokio::io::AsyncReadExt;
 
@@ -108,10 +108,7 @@ mod tests {
         run(async {
             let outbox = Outbox::default();
             let sent: Vec<_> = (0..100).map(|sequence| Message::HintTaken { sequence }).collect();
-            let bytes: usize = sent
-                .iter()
-                .map(|message| outbox.append(message, PROTOCOL_MAX).unwrap())
-                .sum();
+            let bytes: usize = sent.iter().map(|message| outbox.append(message).unwrap()).sum();
             assert_eq!(bytes, outbox.bytes());
             let (near, mut far) = tokio::io::duplex(1 << 20);
             let mut frames = FrameReader::new(MAX_FRAME_BYTES);
@@ -121,7 +118,7 @@ mod tests {
             }
             let mut received = Vec::new();
             while let Some(frame) = frames.next_frame().unwrap() {
-                received.push(Message::decode(frame, PROTOCOL_MAX).unwrap());
+                received.push(Message::decode(frame).unwrap());
             }
             assert_eq!(received, sent);
         });
@@ -132,9 +129,7 @@ mod tests {
         run(async {
             let outbox = Outbox::default();
             let large = Message::Topology(Bytes::from(vec![0; 8 << 20]));
-            let refused = (0..100)
-                .find_map(|_| outbox.append(&large, PROTOCOL_MAX).err())
-                .unwrap();
+            let refused = (0..100).find_map(|_| outbox.append(&large).err()).unwrap();
             assert!(matches!(refused, OutboxError::Full { waiting } if waiting <= MAX_OUTBOX_BYTES + (9 << 20)));
         });
     }
@@ -143,10 +138,7 @@ mod tests {
     fn a_message_too_large_for_a_frame_is_refused_and_not_queued() {
         let outbox = Outbox::default();
         let error = outbox
-            .append(
-                &Message::Topology(Bytes::from(vec![0; MAX_FRAME_BYTES as usize])),
-                PROTOCOL_MAX,
-            )
+            .append(&Message::Topology(Bytes::from(vec![0; MAX_FRAME_BYTES as usize])))
             .unwrap_err();
         assert!(matches!(error, OutboxError::Frame(FrameError::TooLarge { .. })));
         assert_eq!(outbox.bytes(), 0);

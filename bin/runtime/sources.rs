@@ -1,25 +1,21 @@
 //! Calls the clusters that this one's links follow. Each call ends in exactly one input, and has one attempt: the node decides what to retry.
 
-use std::cell::Cell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use annulus_causality::DecodeError;
 use annulus_client::{Cause, Client, Consumer, Error};
 use annulus_coordinator::{
-    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, Inventory, SourceAnswer, SourceCredentials,
-    SourceRequest,
+    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, Followed, Inventory, PROTOCOL, SourceAnswer, SourceCredentials, SourceRequest,
+    UPGRADE_STEP,
 };
 use annulus_node::{Call, Input};
-use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::inbox::Inbox;
 
 /// A source that sends nothing for this long is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
 const SILENCE: Duration = Duration::from_secs(8);
-/// A source that has refused the latest version of a request is asked in that version again after this time.
-const UPGRADE_CHECK: Duration = Duration::from_secs(10);
 /// Clients that are kept with their connections. A link uses one at a time.
 const MAX_CLIENTS: usize = 256;
 /// At most so much of what another cluster says is repeated to operators.
@@ -30,18 +26,11 @@ const MEDIA_TYPES: (&str, &str) = (FOLLOW_MEDIA_TYPE, ACCEPT_PACKED);
 
 const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
 
-/// One node of another cluster.
-struct Source {
-    client: Client,
-    /// When it has refused the latest version of a request.
-    refused_at: Cell<Option<Instant>>,
-}
-
 /// The calls in progress. They end when this is dropped.
 pub(crate) struct Sources {
     inbox: Rc<Inbox>,
     /// The one that was used last is last.
-    clients: Vec<(String, SourceCredentials, Rc<Source>)>,
+    clients: Vec<(String, SourceCredentials, Rc<Client>)>,
     calls: JoinSet<()>,
 }
 
@@ -72,7 +61,7 @@ impl Sources {
         });
     }
 
-    fn source(&mut self, address: String, credentials: SourceCredentials) -> Result<Rc<Source>, Error> {
+    fn source(&mut self, address: String, credentials: SourceCredentials) -> Result<Rc<Client>, Error> {
         let clients = &mut self.clients;
         let known = clients
             .iter()
@@ -82,10 +71,7 @@ impl Sources {
             None => {
                 let builder = Client::builder().attempts(1).attempt_limit(SILENCE);
                 let builder = builder.only_credentials(credentials.token.as_deref(), credentials.authority.as_deref());
-                Rc::new(Source {
-                    client: builder.build([&address])?,
-                    refused_at: Cell::new(None),
-                })
+                Rc::new(builder.build([&address])?)
             }
         };
         if clients.len() == MAX_CLIENTS {
@@ -96,30 +82,18 @@ impl Sources {
     }
 }
 
-impl Source {
-    /// Asks in the latest version that the source understands.
-    async fn page(&self, request: FollowRequest) -> Result<Bytes, Error> {
-        let ask = async |request: &FollowRequest| {
-            let (bucket, body) = (request.bucket.as_str(), request.encode().into());
-            self.client
-                .follow_as_link(Some(bucket), MEDIA_TYPES, body, SILENCE)
-                .await
-        };
-        if self.refused_at.get().is_none_or(|at| at.elapsed() >= UPGRADE_CHECK) {
-            match ask(&request).await {
-                Err(error) if error.status() == Some(400) => self.refused_at.set(Some(Instant::now())),
-                answer => return answer,
-            }
-        }
-        ask(&request.in_first_version()).await
-    }
-}
-
-async fn send(source: &Source, request: SourceRequest) -> Result<SourceAnswer, String> {
-    let client = &source.client;
+async fn send(client: &Client, request: SourceRequest) -> Result<SourceAnswer, String> {
     let done = match request {
         SourceRequest::Page(request) => {
-            let followed = Followed::decode(source.page(*request).await.map_err(|error| reason(&error))?);
+            let body = client
+                .follow_as_link(
+                    Some(request.bucket.as_str()),
+                    MEDIA_TYPES,
+                    request.encode().into(),
+                    SILENCE,
+                )
+                .await;
+            let followed = Followed::decode(body.map_err(|error| reason(&error))?);
             return Ok(SourceAnswer::Page(Box::new(followed.map_err(unreadable)?)));
         }
         SourceRequest::Inventory(request) => {
@@ -147,7 +121,7 @@ async fn send(source: &Source, request: SourceRequest) -> Result<SourceAnswer, S
 }
 
 fn unreadable(error: DecodeError) -> String {
-    format!("this version cannot read its answer ({error})")
+    format!("its answer cannot be read ({error})")
 }
 
 /// Why a call has failed, and what to do. It never repeats what another server than a node has sent.
@@ -162,7 +136,10 @@ fn reason(error: &Error) -> String {
                 (None, status @ (502..=504)) => format!("a proxy answers {status}; check the nodes behind it"),
                 (None, status) => format!("it answers {status}; {NO_ANNULUS}"),
                 (Some(_), 404) if problem.kind.ends_with("no-such-route") => {
-                    "it has no route for such links, so it runs an earlier version of annulus or is a backup, or the URL has a wrong path; upgrade that cluster".to_owned()
+                    "it has no route for such links; it may be a backup, the URL may have a wrong path, or it may run another version of annulus".to_owned()
+                }
+                (Some(_), 400) if problem.facts.get("parameter").is_some_and(|name| name == "body") => {
+                    format!("it does not speak protocol {PROTOCOL}, and the link waits until both clusters run the same version; {UPGRADE_STEP}")
                 }
                 (Some(_), 401) => format!("it refuses the link's credentials ({detail}); add the link again with a valid token"),
                 (Some(_), 403) => format!("it answers 403: {detail}; add the link again with the token of an account that has this right"),

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use annulus_membership::{Addressee, ClusterId, Contact, Hello, HelloError, MemberRecord, WallClock};
 use annulus_node::{Input, MetricsSnapshot};
-use annulus_protocol::{Handshake, MAX_FRAME_BYTES, Message, Opening, PROTOCOL_MAX, PROTOCOL_MIN, append_frame};
+use annulus_protocol::{Handshake, MAX_FRAME_BYTES, Message, Opening, append_frame};
 use annulus_ring::{Capacity, Member, NodeId, NodeName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +22,6 @@ use super::inbox::Inbox;
 struct Fake {
     name: NodeName,
     region: &'static str,
-    protocol: u16,
     incarnation: u64,
     cluster: ClusterId,
 }
@@ -68,7 +67,6 @@ impl Fake {
         Fake {
             name: NodeName::parse(name).unwrap(),
             region: "here",
-            protocol: PROTOCOL_MAX,
             incarnation: 1,
             cluster: ClusterId([1; 16]),
         }
@@ -91,8 +89,6 @@ impl Fake {
         };
         let (http, peer, version) = ("h:1".to_owned(), "p:1".to_owned(), "0".to_owned());
         Hello {
-            protocol_min: PROTOCOL_MIN,
-            protocol_max: self.protocol,
             cluster: Some(self.cluster),
             record: MemberRecord {
                 member,
@@ -105,8 +101,7 @@ impl Fake {
             seen: None,
             witnessed: None,
             clock: annulus_causality::Instant::ZERO,
-            // Without it, nobody is named.
-            wall: Some(WallClock::default()),
+            wall: WallClock::default(),
             to: None,
         }
     }
@@ -246,7 +241,7 @@ async fn is_closed(socket: &mut TcpStream) -> bool {
 
 async fn send(socket: &mut TcpStream, message: &Message) {
     let mut out = Vec::new();
-    append_frame(&mut out, |payload| message.encode(payload, PROTOCOL_MAX)).unwrap();
+    append_frame(&mut out, |payload| message.encode(payload)).unwrap();
     socket.write_all(&out).await.unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! The handshake never panics on any input, and a decoded opening survives encoding and decoding.
 #![no_main]
 
-use annulus_protocol::{Handshake, Opening, negotiate};
+use annulus_protocol::{Handshake, Opening, };
 use libfuzzer_sys::fuzz_target;
 
 fn read(data: &[u8]) -> Option<Opening> {
@@ -12,9 +12,6 @@ fn read(data: &[u8]) -> Option<Opening> {
 
 fuzz_target!(|data: &[u8]| {
     let Some(opening) = read(data) else { return };
-    if let Opening::Hello(hello) = &opening {
-        assert_eq!(negotiate(hello, hello), Ok(hello.protocol_max));
-    }
     let mut out = Vec::new();
     opening
         .append(&mut out)

@@ -31,9 +31,11 @@ fn a_link_to_oneself_is_refused_under_any_name() {
 #[test]
 fn servers_that_cannot_be_followed_are_named() {
     let cluster = Cluster::start(1);
-    let of_earlier_version = r#"{"type":"urn:annulus:problem:no-such-route","status":404}"#;
+    let no_route = r#"{"type":"urn:annulus:problem:no-such-route","status":404}"#;
+    let other_protocol = r#"{"type":"urn:annulus:problem:invalid-parameter","status":400,"parameter":"body"}"#;
     for (status, body, error) in [
-        (404, of_earlier_version, "earlier version"),
+        (404, no_route, "no route for such links"),
+        (400, other_protocol, "stop all its nodes"),
         (404, "secret", "not the HTTP port"),
         (200, "secret", "not the HTTP port"),
     ] {
@@ -59,6 +61,28 @@ fn servers_that_cannot_be_followed_are_named() {
         cluster.await_error(&name, error);
         assert!(!cluster.link(&name).to_string().contains("secret"));
         cluster.remove(&format!("/v1/links/{name}"));
+    }
+}
+
+#[test]
+fn a_follower_of_another_protocol_is_told_how_to_upgrade() {
+    let cluster = Cluster::start(1);
+    for (path, body) in [
+        ("/v1/follow/b", "annulus-follow-2"),
+        ("/v1/follow", "annulus-inventory-1"),
+    ] {
+        let refused = cluster.request(
+            0,
+            "POST",
+            path,
+            &[("content-type", "application/vnd.annulus.follow")],
+            body.as_bytes(),
+        );
+        assert!(
+            refused.status == 400 && refused.text().contains("stop all its nodes"),
+            "{}",
+            refused.text()
+        );
     }
 }
 
@@ -217,23 +241,6 @@ fn a_switch_changes_nothing_while_a_node_of_the_source_is_down_or_it_cannot_foll
     source.await_following("back");
     source.follow("back", "b", &other, json!({}));
     refused(&source, "its link back to this cluster fails");
-}
-
-#[test]
-fn a_directory_that_has_had_a_link_is_closed_to_earlier_versions() {
-    let (source, mut follower) = (Cluster::start(1), Cluster::start(1));
-    let format =
-        |cluster: &Cluster| std::fs::read_to_string(cluster.path().join("n1/data/identity")).unwrap()[..8].to_owned();
-    source.write("b/k", "v");
-    assert_eq!([format(&source), format(&follower)], ["format 4"; 2]);
-    follower.follow("l", "b", &source, json!({}));
-    follower.await_value("b/k", Some("v"));
-    eventually("the source's format", || format(&source) == "format 5");
-    follower.remove("/v1/links/l");
-    follower.kill(0);
-    follower.restart(0);
-    follower.await_value("b/k", Some("v"));
-    assert_eq!([format(&source), format(&follower)], ["format 5"; 2]);
 }
 
 #[test]

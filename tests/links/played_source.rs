@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Timestamp, Version};
-use annulus_coordinator::{FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage};
+use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Reach, Timestamp, Version};
+use annulus_coordinator::{Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, SourceFacts};
 use annulus_ring::{Bucket, Key};
 use serde_json::json;
 
@@ -89,7 +89,17 @@ fn one_key(request: &FollowRequest, wall_ms: u64, expires: Option<u64>) -> Follo
         is_behind: false,
         witnessed: None,
         page: Ok(page),
-        facts: None,
+        facts: SourceFacts {
+            origin: Origin(1),
+            losses: Losses::default(),
+            is_declared: true,
+            links: Vec::new(),
+            may_lack_links: false,
+            reach: Reach::default(),
+            knows_token: true,
+            is_unanimous: true,
+            barrier: Barrier::Passed,
+        },
     }
 }
 

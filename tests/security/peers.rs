@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_membership::{Hello, MemberRecord};
-use annulus_protocol::{Handshake, Opening, PROTOCOL_MAX, PROTOCOL_MIN};
+use annulus_protocol::{Handshake, Opening};
 use annulus_ring::{Capacity, Member, NodeName};
 
 use super::{cert, fail};
@@ -25,8 +25,6 @@ fn greet(connection: &mut Connection, name: &str) -> io::Result<Opening> {
     // Nothing listens on port 1 of this machine.
     let (http, peer, version) = ("127.0.0.1:1".to_owned(), "127.0.0.1:1".to_owned(), String::new());
     let hello = Hello {
-        protocol_min: PROTOCOL_MIN,
-        protocol_max: PROTOCOL_MAX,
         cluster: None,
         record: MemberRecord {
             member,
@@ -38,7 +36,7 @@ fn greet(connection: &mut Connection, name: &str) -> io::Result<Opening> {
         seen: None,
         witnessed: None,
         clock: Instant::ZERO,
-        wall: None,
+        wall: Default::default(),
         machine: None,
         to: None,
     };

@@ -67,7 +67,7 @@ fn gossip(sequence: u64) -> Message {
         gossip: Box::new(gossip),
         silent: Vec::new(),
         consumers_fingerprint: 0,
-        is_epoch_confirmed: None,
+        is_epoch_confirmed: false,
         is_full: false,
         regions: None,
         access_fingerprint: 0,
@@ -124,30 +124,6 @@ fn heartbeats_to_another_region_do_not_wait_behind_values() {
         }
         assert_eq!(heartbeats(&arrived), Vec::from_iter(1..=10));
         assert_eq!(messages(&arrived), 0, "the gossip itself is behind the values");
-    });
-}
-
-/// Nodes of protocol 9 close a connection on which they receive anything.
-#[test]
-fn nodes_of_the_last_release_get_no_heartbeats_on_their_connections() {
-    run(async {
-        let a = Peer::start("a", 1).await;
-        let older = Fake {
-            protocol: PROTOCOL_MIN,
-            ..Fake::in_another_region("b")
-        };
-        let b = Peer::run(older, CrossRegionSettings::default()).await;
-        a.connections.connect(anyone(format!("127.0.0.1:{}", b.port)));
-        b.connections.connect(anyone(format!("127.0.0.1:{}", a.port)));
-        a.arrives(|inputs| ups(inputs) == 1).await;
-        b.arrives(|inputs| ups(inputs) == 1).await;
-        for sequence in 1..=3 {
-            a.connections.send(b.id(), &gossip(sequence));
-            b.arrives(|inputs| messages(inputs) == 1).await;
-            b.connections.send(a.id(), &gossip(sequence));
-            a.arrives(|inputs| messages(inputs) == 1).await;
-        }
-        assert_eq!((a.connections.gauges().0, b.connections.gauges().0), (1, 1));
     });
 }
 
@@ -216,30 +192,24 @@ fn a_full_connection_to_another_region_stays_up_and_leaves_out_copies() {
 }
 
 #[test]
-fn values_for_another_region_are_compressed_if_both_nodes_can() {
+fn values_for_another_region_are_compressed() {
     run(async {
-        for (protocol, is_small) in [(PROTOCOL_MAX, true), (PROTOCOL_MIN, false)] {
-            let regions = CrossRegionSettings::default();
-            let a = Peer::run(Fake::new("a"), regions.clone()).await;
-            let other = Fake {
-                protocol,
-                ..Fake::in_another_region("b")
-            };
-            let b = Peer::run(other, CrossRegionSettings::default()).await;
-            a.connections.connect(anyone(format!("127.0.0.1:{}", b.port)));
-            a.arrives(|inputs| ups(inputs) == 1).await;
-            let text = Bytes::from("so much depends upon ".repeat(50_000));
-            let sent = [text, incompressible(1_000_000), Bytes::from_static(b"short")].map(Message::Topology);
-            sent.iter().for_each(|message| _ = a.connections.send(b.id(), message));
-            let arrived = b.arrives(|inputs| messages(inputs) == 3).await;
-            let received = arrived.into_iter().filter_map(|input| match input {
-                Input::Message { message, .. } => Some(message),
-                _ => None,
-            });
-            assert!(received.eq(sent));
-            let traffic = regions.cross_region.to("there");
-            assert!(traffic.queued.get() > 2_000_000);
-            assert_eq!(traffic.sent.get() < 1_100_000, is_small, "{traffic:?}");
-        }
+        let regions = CrossRegionSettings::default();
+        let a = Peer::run(Fake::new("a"), regions.clone()).await;
+        let b = Peer::run(Fake::in_another_region("b"), CrossRegionSettings::default()).await;
+        a.connections.connect(anyone(format!("127.0.0.1:{}", b.port)));
+        a.arrives(|inputs| ups(inputs) == 1).await;
+        let text = Bytes::from("so much depends upon ".repeat(50_000));
+        let sent = [text, incompressible(1_000_000), Bytes::from_static(b"short")].map(Message::Topology);
+        sent.iter().for_each(|message| _ = a.connections.send(b.id(), message));
+        let arrived = b.arrives(|inputs| messages(inputs) == 3).await;
+        let received = arrived.into_iter().filter_map(|input| match input {
+            Input::Message { message, .. } => Some(message),
+            _ => None,
+        });
+        assert!(received.eq(sent));
+        let traffic = regions.cross_region.to("there");
+        assert!(traffic.queued.get() > 2_000_000);
+        assert!(traffic.sent.get() < 1_100_000, "{traffic:?}");
     });
 }

@@ -21,7 +21,7 @@ const CLEARANCE: &str = "stands-beside";
 /// The word for a total that may be added to all others.
 const ANY: &str = "any";
 
-/// The word for a copy that may be added only to cleared totals. Exports omit it: a node of `4bfe135` would keep the word, but grant no clearances.
+/// The word for a copy that may be added only to cleared totals. Exports omit it, because the receiver grants its own clearances.
 const GUARDED: &str = "guarded";
 
 /// What a total may be added to: [`ANY`], or the [names](Held::name) of other totals.
@@ -41,7 +41,7 @@ impl Clearance {
         Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
     }
 
-    /// The clearance of a stored version. A copy that a node of `4bfe135` has merged is not guarded, and may be added to any total.
+    /// The clearance of a stored version. A copy in data format 5 is not guarded, and may be added to any total.
     fn of_stored(version: &Version) -> Clearance {
         let mut clearance = Clearance::written_in(version);
         if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.is_unknown_copy() {

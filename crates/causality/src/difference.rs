@@ -133,8 +133,6 @@ pub struct Receiver {
     pub wall_ms: u64,
     /// The last millisecond before the cluster has last lost data.
     pub before_loss_ms: u64,
-    /// Whether a node of `4bfe135` may merge the key too.
-    pub has_old_nodes: bool,
 }
 
 impl Caution {

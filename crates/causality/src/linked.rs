@@ -10,7 +10,6 @@ use annulus_mutants::{Mutant, planted};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::birth::{Birth, Births, Origin, Replaced};
-use crate::clearance::Clearances;
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
@@ -154,7 +153,7 @@ impl Object {
                 object.replaced.get_or_insert_default().pass_on(birth);
             } else if is_new || is_revived || is_recleared {
                 version.birth = Some(Box::new(birth));
-                // Nodes of `4bfe135` pass a deduction on as it is.
+                // A deduction that was stored in data format 5 may name no origin.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
                 let dot = next_dot();
                 dots.insert(dot);
@@ -371,43 +370,6 @@ impl Export {
         let is_known = |theirs: &CausalContext| self.replaced.withdrawals().is_some_and(|mine| theirs.is_subset(mine));
         if !other.replaced.withdrawals().is_none_or(is_known) {
             self.versions.retain(|(birth, _)| !other.has_withdrawn(*birth));
-        }
-    }
-
-    /// Prepares it for a receiver of `4bfe135`.
-    ///
-    /// # Errors
-    /// Why that receiver must not get it.
-    pub fn prepare_for_old_follower(&mut self, policy: ConflictPolicy, wall_ms: u64) -> Result<(), &'static str> {
-        if self.replaced.has_withdrawals() {
-            return Err(
-                "a repair has withdrawn values of this bucket, which an earlier version would not notice; upgrade the follower",
-            );
-        }
-        if policy == ConflictPolicy::Counter {
-            if self.has_overlaps(wall_ms) {
-                return Err(
-                    "a counter of this bucket has a copy beside counts that it may include, and an earlier version would add them up; run `annulus link verify` for the links of the source, and resolve what it finds",
-                );
-            }
-            self.drop_superseded_totals();
-        }
-        Ok(())
-    }
-
-    /// Whether the sender's readers leave out a total of this counter.
-    fn has_overlaps(&self, wall_ms: u64) -> bool {
-        let (counter, clearances) = (self.as_object(), Clearances::default().with_those_of(self));
-        counter.hidden_totals(wall_ms) > 0 || !counter.uncleared_pairs(&clearances, wall_ms).is_empty()
-    }
-
-    /// Marks the superseded totals of a counter as dead. A receiver of `4bfe135` would add them up.
-    fn drop_superseded_totals(&mut self) {
-        let superseded = self.as_object().superseded_totals();
-        let mut places = (1..).map(place);
-        let is_superseded = |_: &mut _| places.next().is_some_and(|dot| superseded.contains(dot));
-        for (birth, _) in self.versions.extract_if(.., is_superseded) {
-            self.replaced.births.insert(birth);
         }
     }
 

@@ -56,8 +56,8 @@ pub enum Values {
         receiver: Origin,
         /// A page of the present state has events for these keys even if they do not exist.
         held: HeldKeys,
-        /// `None` if the link speaks only the first version.
-        follower: Option<Follower>,
+        /// What the link tells about itself.
+        follower: Follower,
     },
     /// Each event is a [`KeyState::Digest`], for a link of this cluster. Only for [`Since::Beginning`].
     Digests {

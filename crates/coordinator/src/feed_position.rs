@@ -51,7 +51,7 @@ pub struct FeedPosition {
 /// After a change between `siblings` and `lww`, a key with siblings shows other values, although no log names a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiblingsSeen {
-    /// The token is from a node of protocol 10. Or it does not matter, as for links, counters, sets and maps.
+    /// It does not matter, as for links, counters, sets and maps. Or the token does not say, because it is as old as data format 5.
     Untracked,
     /// The client has got no such key.
     None,
@@ -59,7 +59,7 @@ pub enum SiblingsSeen {
     By(ConflictPolicy),
 }
 
-/// A token stores [`SiblingsSeen`] as the place of a node that does not exist. So nodes of protocol 10 can still read it.
+/// A token stores [`SiblingsSeen`] as the place of a node that does not exist.
 const NO_NODE: NodeId = NodeId(0);
 const SIBLINGS_SEEN: [SiblingsSeen; 3] = [
     SiblingsSeen::None,

@@ -1,6 +1,4 @@
 //! What a link asks its source, and the answers. These are the bodies of `POST /v1/follow/{bucket}`.
-//!
-//! The two clusters are upgraded independently. So each body begins with the version of its encoding, and a released encoding never changes.
 
 use std::time::Duration;
 
@@ -13,13 +11,11 @@ use crate::consumer::{ConsumerName, ConsumerSpec};
 use crate::fields::{self, flag, key, optional, put_optional};
 use crate::inventory::{Inventory, InventoryRequest};
 use crate::packed::unpack;
+use crate::protocol::{after_link_header, link_header};
 use crate::table::Request;
 
 /// The media type of both bodies.
 pub const FOLLOW_MEDIA_TYPE: &str = "application/vnd.annulus.follow";
-
-/// The name of the encoding. A digit follows, which is its version.
-const HEADER: &[u8] = b"annulus-follow-";
 
 /// Limit of the origins and of the links that an answer names.
 const MAX_FACTS: usize = 1024;
@@ -96,8 +92,8 @@ pub struct FollowRequest {
     pub limit: usize,
     /// If there is no change yet, wait this long for the first one.
     pub wait: Duration,
-    /// `None` in the first version, which knows only [`Asked::All`].
-    pub follower: Option<Follower>,
+    /// What the link tells about itself.
+    pub follower: Follower,
 }
 
 /// A source's answer to a [`FollowRequest`].
@@ -117,8 +113,8 @@ pub struct Followed {
     pub witnessed: Option<String>,
     /// The page, or why there is none.
     pub page: Result<FollowedPage, NoPage>,
-    /// `None` in the first version.
-    pub facts: Option<SourceFacts>,
+    /// What it tells about itself.
+    pub facts: SourceFacts,
 }
 
 /// What a link must know of its source to tell a delete from a loss, and which side takes writes.
@@ -233,67 +229,42 @@ pub struct FollowedPage {
     pub waited: Duration,
 }
 
-impl FollowedPage {
-    /// Prepares its keys for a follower of the first version.
-    ///
-    /// # Errors
-    /// Why that follower must not get the page.
-    pub fn prepare_for_old_follower(&mut self, conflicts: ConflictPolicy, wall_ms: u64) -> Result<(), &'static str> {
-        self.keys
-            .iter_mut()
-            .try_for_each(|(_, export)| export.prepare_for_old_follower(conflicts, wall_ms))
-    }
-}
-
 impl FollowRequest {
-    /// The nearest request that a source of the first version understands. Its page has all keys of a range, from one owner.
-    pub fn in_first_version(mut self) -> FollowRequest {
-        if std::mem::take(&mut self.held.asked) == Asked::Named {
-            self.receiver = Origin::NOBODY;
-        }
-        FollowRequest { follower: None, ..self }
-    }
-
     /// The body. The bucket is in the path.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = header(self.follower.is_some());
+        let mut body = link_header();
         let out = &mut body;
         put_varint(out, self.receiver.0);
         put_optional(out, self.since.as_ref());
         put_varint(out, self.held.keys.len() as u64);
         let mut previous: &[u8] = &[];
         for key in self.held.keys.iter().map(Key::as_bytes) {
-            let mut shared = 0;
-            if self.follower.is_some() {
-                // The keys are sorted, so most begin like the one before.
-                shared = key.iter().zip(previous).take_while(|(one, other)| one == other).count();
-                put_varint(out, shared as u64);
-            }
+            // The keys are sorted, so most begin like the one before.
+            let shared = key.iter().zip(previous).take_while(|(one, other)| one == other).count();
+            put_varint(out, shared as u64);
             put_bytes(out, &key[shared..]);
             previous = key;
         }
         put_optional(out, self.held.until.as_ref());
         put_varint(out, self.limit as u64);
         put_duration(out, self.wait);
-        if let Some(follower) = &self.follower {
-            put_varint(out, follower.checked_loss);
-            put_optional(out, follower.barrier.as_ref());
-            match &self.held.asked {
-                Asked::All => put_u8(out, 0),
-                Asked::Differing(digests) => {
-                    put_u8(out, 1);
-                    out.extend(digests.iter().flat_map(|digest| digest.to_be_bytes()));
-                }
-                Asked::Named => put_u8(out, 2),
-                Asked::Ends => put_u8(out, 3),
+        put_varint(out, self.follower.checked_loss);
+        put_optional(out, self.follower.barrier.as_ref());
+        match &self.held.asked {
+            Asked::All => put_u8(out, 0),
+            Asked::Differing(digests) => {
+                put_u8(out, 1);
+                out.extend(digests.iter().flat_map(|digest| digest.to_be_bytes()));
             }
+            Asked::Named => put_u8(out, 2),
+            Asked::Ends => put_u8(out, 3),
         }
         body
     }
 
     /// Reads a body.
     pub fn decode(bucket: Bucket, body: Bytes) -> Result<FollowRequest, DecodeError> {
-        let (reader, is_second_version) = &mut after_header(body)?;
+        let reader = &mut after_link_header(body)?;
         let receiver = Origin(reader.varint("origin")?);
         let since = optional(reader, Reader::string)?;
         let count = reader.count(2, "held keys")?;
@@ -302,32 +273,25 @@ impl FollowRequest {
         }
         let mut keys: Vec<Key> = Vec::with_capacity(count);
         for _ in 0..count {
-            keys.push(if *is_second_version {
-                key_after(reader, keys.last())?
-            } else {
-                key(reader)?
-            });
+            keys.push(key_after(reader, keys.last())?);
         }
         let until = optional(reader, Reader::bytes)?;
         let limit = reader.varint("limit")?.clamp(1, MAX_CHANGES as u64) as usize;
         let wait = Duration::from_millis(reader.varint("wait")?).min(LONGEST_WAIT);
-        let (mut follower, mut asked) = (None, Asked::All);
-        if *is_second_version {
-            follower = Some(Follower {
-                checked_loss: reader.varint("loss")?,
-                barrier: optional(reader, Reader::string)?,
-            });
-            asked = match reader.u8("asked")? {
-                0 => Asked::All,
-                1 => {
-                    let bytes = reader.take(8 * count, "digests")?;
-                    Asked::Differing(bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
-                }
-                2 => Asked::Named,
-                3 => Asked::Ends,
-                _ => return Err(reader.malformed("asked")),
-            };
-        }
+        let follower = Follower {
+            checked_loss: reader.varint("loss")?,
+            barrier: optional(reader, Reader::string)?,
+        };
+        let asked = match reader.u8("asked")? {
+            0 => Asked::All,
+            1 => {
+                let bytes = reader.take(8 * count, "digests")?;
+                Asked::Differing(bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
+            }
+            2 => Asked::Named,
+            3 => Asked::Ends,
+            _ => return Err(reader.malformed("asked")),
+        };
         reader.finish("request")?;
         Ok(FollowRequest {
             bucket,
@@ -344,7 +308,7 @@ impl FollowRequest {
 impl Followed {
     /// The body.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = header(self.facts.is_some());
+        let mut body = link_header();
         let out = &mut body;
         put_bytes(out, self.cluster.as_bytes());
         put_varint(out, self.wall_ms);
@@ -353,13 +317,13 @@ impl Followed {
         put_u8(out, u8::from(self.is_behind));
         put_optional(out, self.witnessed.as_ref());
         fields::put_page(out, &self.page, FollowedPage::encode);
-        self.facts.iter().for_each(|facts| facts.encode(out));
+        self.facts.encode(out);
         body
     }
 
     /// Reads a body, which may be [packed](crate::pack). Keys and values are slices of it.
     pub fn decode(body: Bytes) -> Result<Followed, DecodeError> {
-        let (reader, is_second_version) = &mut after_header(unpack(body)?)?;
+        let reader = &mut after_link_header(unpack(body)?)?;
         let followed = Followed {
             cluster: fields::cluster_id(reader)?,
             wall_ms: reader.varint("time")?,
@@ -368,7 +332,7 @@ impl Followed {
             is_behind: flag(reader)?,
             witnessed: optional(reader, Reader::string)?,
             page: fields::page(reader, FollowedPage::decode)?,
-            facts: is_second_version.then(|| SourceFacts::decode(reader)).transpose()?,
+            facts: SourceFacts::decode(reader)?,
         };
         reader.finish("answer")?;
         Ok(followed)
@@ -523,21 +487,6 @@ fn facts<T>(reader: &mut Reader, read: fn(&mut Reader) -> Result<T, DecodeError>
     match reader.count(2, "facts")? {
         count @ 0..=MAX_FACTS => (0..count).map(|_| read(reader)).collect(),
         _ => Err(reader.malformed("facts")),
-    }
-}
-
-fn header(is_second_version: bool) -> Vec<u8> {
-    [HEADER, if is_second_version { b"2" } else { b"1" }].concat()
-}
-
-/// Also returns whether the body has the second version.
-fn after_header(body: Bytes) -> Result<(Reader, bool), DecodeError> {
-    let mut reader = Reader::new(body);
-    let error = reader.malformed("header");
-    match reader.take(HEADER.len() + 1, "header") {
-        Ok(found) if found == header(false) => Ok((reader, false)),
-        Ok(found) if found == header(true) => Ok((reader, true)),
-        _ => Err(error),
     }
 }
 

@@ -1,7 +1,6 @@
 //! What a link for all buckets asks its source, and the answers. These are the bodies of `POST /v1/follow`.
 //!
 //! An *inventory* says which buckets the source has, and which of them have changed. The link then asks for the [pages](crate::Followed) of these.
-//! Each body begins with the version of its encoding, and a released encoding never changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +13,8 @@ use crate::fields::{self, flag, optional, put_optional};
 use crate::follow::SourceLink;
 use crate::link::LinkName;
 use crate::packed::unpack;
+use crate::protocol::{after_link_header, link_header};
 use crate::request::{BucketConfig, Durability, Mode};
-
-/// The name and the version of the encoding.
-const HEADER: &[u8] = b"annulus-inventory-1";
 
 /// A request of a link that covers a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +163,7 @@ impl From<&BucketConfig> for SharedSettings {
 impl InventoryRequest {
     /// The body.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = HEADER.to_vec();
+        let mut body = link_header();
         let out = &mut body;
         put_bytes(out, self.receiver.as_bytes());
         put_bytes(out, self.link.as_str().as_bytes());
@@ -189,7 +186,7 @@ impl InventoryRequest {
 
     /// Reads a body.
     pub fn decode(body: Bytes) -> Result<InventoryRequest, DecodeError> {
-        let reader = &mut after_header(body)?;
+        let reader = &mut after_link_header(body)?;
         let receiver = fields::cluster_id(reader)?;
         let link = reader.parse_string("link", |name| LinkName::parse(name).ok())?;
         let wish = if flag(reader)? {
@@ -258,7 +255,7 @@ impl Mark {
 impl Inventory {
     /// The body.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = HEADER.to_vec();
+        let mut body = link_header();
         let out = &mut body;
         put_bytes(out, self.cluster.as_bytes());
         self.mark.encode(out);
@@ -278,7 +275,7 @@ impl Inventory {
 
     /// Reads a body, which may be [packed](crate::pack).
     pub fn decode(body: Bytes) -> Result<Inventory, DecodeError> {
-        let reader = &mut after_header(unpack(body)?)?;
+        let reader = &mut after_link_header(unpack(body)?)?;
         let inventory = Inventory {
             cluster: fields::cluster_id(reader)?,
             mark: Mark::decode(reader)?,
@@ -346,14 +343,6 @@ impl ListedBucket {
             exists: flag(reader)?,
         })
     }
-}
-
-fn after_header(body: Bytes) -> Result<Reader, DecodeError> {
-    let mut reader = Reader::new(body);
-    let error = reader.malformed("header");
-    (reader.take(HEADER.len(), "header")? == HEADER)
-        .then_some(reader)
-        .ok_or(error)
 }
 
 fn put_bucket(out: &mut Vec<u8>, bucket: &Bucket) {

@@ -17,6 +17,7 @@ mod inventory;
 mod link;
 mod packed;
 mod patch;
+mod protocol;
 mod quorum;
 mod read;
 mod recording;
@@ -61,6 +62,7 @@ pub use link::{
 };
 pub use packed::{ACCEPT_PACKED, pack};
 pub use patch::{BucketPatch, Patch};
+pub use protocol::{PROTOCOL, UPGRADE_STEP};
 pub use quorum::{PerOwner, Quorum, Tally, Verdict};
 pub use read::{Omit, ReadRound, ReadStep, ReadVerdict};
 pub use recording::{EventKind, RecordedEvent, Recording};

@@ -109,10 +109,10 @@ pub struct Link {
     pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,
-    /// The version at which the link got its role. Nodes of protocol 10 drop this field, so it is 0 while the cluster may have one.
+    /// The version at which the link got its role. 0 in a stored record that does not say.
     pub role_since: u64,
-    /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` if a node
-    /// of protocol 10 has declared it.
+    /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` in
+    /// a stored record that does not say.
     pub standby_since: Option<u64>,
     /// For a source with certificates.
     pub credentials: SourceCredentials,

@@ -29,8 +29,8 @@ pub struct NodeReport {
     pub hints: Vec<HintsFor>,
     /// What else its operator should know, and do.
     pub warnings: Vec<String>,
-    /// What its copies can do. `None` if it runs protocol 10.
-    pub copies: Option<CopiesReport>,
+    /// What its copies can do.
+    pub copies: CopiesReport,
 }
 
 /// What a node's copies can do for requests.

@@ -162,13 +162,13 @@ pub struct Options {
     pub timeout: Option<Duration>,
     /// The lifetime of a new value, or of a counter's window. [`FOREVER`] overrides the default of a bucket.
     pub ttl: Option<Duration>,
-    /// When exactly it expires, in milliseconds since 1970. Nodes of protocol 9 do not know this, so `ttl` then has the time that is left.
+    /// When exactly it expires, in milliseconds since 1970. `ttl` then has the time that is left.
     pub expires: Option<u64>,
     /// `?stale=true`: the nearest copy answers a read alone.
     pub is_stale: bool,
 }
 
-/// The `ttl` of a value that never expires. Nodes of all versions treat it like any other, so the value expires in about 7000 years.
+/// The `ttl` of a value that never expires. Nodes treat it like any other, so the value expires in about 7000 years.
 pub const FOREVER: Duration = Duration::from_secs(7000 * 366 * 24 * 3600);
 
 /// Whether a value that expires at this time (in milliseconds since 1970) counts as one that never does: from the year 9000 on.
@@ -401,7 +401,7 @@ pub struct BucketsView {
 pub struct Found {
     /// The live versions, without duplicate content. A counter, a set or a map is a single JSON document.
     pub versions: Vec<Version>,
-    /// What a copy needs beyond them; see [`annulus_causality::Object::parts`]. Coordinators of protocol 10 leave it empty.
+    /// What a copy needs beyond them; see [`annulus_causality::Object::parts`].
     pub parts: Vec<Version>,
     /// Where a counter was counted. Empty for other keys.
     pub lineage: Lineage,

@@ -31,9 +31,6 @@ use bytes::Bytes;
 /// `Annulus-Context` takes up about as much as this, and the other headers a few hundred bytes.
 pub const MAX_SESSION_BYTES: usize = 1600;
 
-/// Longest plain token. Nodes of protocol 9 need that form, and do not know [`Spread`], so less may be forgotten.
-const MAX_PLAIN_BYTES: usize = 12 * 1024;
-
 /// The token scope of sessions. It differs from every key's scope, because that starts with a bucket name, which is not empty.
 const SCOPE: &[u8] = b"\0session";
 
@@ -86,21 +83,12 @@ impl Spread {
 /// assert_eq!(session.forgotten(), None);
 /// # Ok::<(), annulus_causality::TokenError>(())
 /// ```
-#[derive(Clone, Debug, Default, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Session {
     /// Each partition appears once and has at least one dot.
     partitions: Vec<SeenPartition>,
     /// The least spread of all that was forgotten. `None` if nothing was.
     forgotten: Option<Spread>,
-    /// Whether it came in a plain token, which does not say how far anything has spread.
-    came_plain: bool,
-}
-
-/// Sessions are equal if they have seen the same, in whichever form their tokens came.
-impl PartialEq for Session {
-    fn eq(&self, other: &Session) -> bool {
-        self.partitions == other.partitions && self.forgotten == other.forgotten
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,11 +131,6 @@ impl Session {
     /// How far all that the session has forgotten had spread, at least. It may concern any partition.
     pub fn forgotten(&self) -> Option<Spread> {
         self.forgotten
-    }
-
-    /// Whether nodes of protocol 9 can serve this session. They cannot be told that something was forgotten, so they would ask too few owners.
-    pub fn is_plain(&self) -> bool {
-        self.forgotten.is_none_or(|spread| spread == Spread::Everywhere)
     }
 
     /// Adds what the client has seen in a partition, and marks the partition as the most recently used.
@@ -207,45 +190,9 @@ impl Session {
         count
     }
 
-    /// Returns a plain token again if the session came in one, and [shortening](Session::shorten) would end it. A plain token records no
-    /// spread, so its writes count as [`Spread::Nowhere`] until a node knows that a majority has them. `None` also if the plain token is full.
-    pub fn stay_plain(
-        &self,
-        key: &TokenKey,
-        limit: usize,
-        spread_of: impl FnMut(PartitionId, &CausalContext) -> Spread,
-    ) -> Option<String> {
-        let mut shorter = self.came_plain.then(|| self.clone())?;
-        shorter.shorten(limit, spread_of);
-        if shorter.forgotten != Some(Spread::Nowhere) {
-            return None;
-        }
-        let (token, left_out) = self.seal_plain(key);
-        (left_out == 0).then_some(token)
-    }
-
     /// Returns the token. Call [`Session::shorten`] before.
     pub fn seal(&self, key: &TokenKey) -> String {
         key.seal_bytes(SCOPE, &self.compact())
-    }
-
-    /// Returns a token that nodes with protocol 9 can read, and the number of partitions that did not fit. The most recently used
-    /// partitions are included first. The session must be [plain](Session::is_plain).
-    pub fn seal_plain(&self, key: &TokenKey) -> (String, usize) {
-        debug_assert!(self.is_plain(), "nodes would ask too few owners");
-        let mut content = Vec::new();
-        let mut left_out = 0;
-        for SeenPartition { partition, dots, .. } in &self.partitions {
-            let before = content.len();
-            put_u8(&mut content, partition.placement.number());
-            put_varint(&mut content, u64::from(partition.number()));
-            dots.encode(&mut content);
-            if content.len() > sealed_bytes(MAX_PLAIN_BYTES) {
-                content.truncate(before);
-                left_out += 1;
-            }
-        }
-        (key.seal_bytes(SCOPE, &content), left_out)
     }
 
     /// The content of a compact token. The clocks of most partitions have the same actors, and differ only in how many dots of each they
@@ -279,7 +226,7 @@ impl Session {
         content
     }
 
-    /// Decodes a token that [`Session::seal`] or [`Session::seal_plain`] created in this cluster.
+    /// Decodes a token that [`Session::seal`]  created in this cluster.
     ///
     /// # Errors
     /// See [`TokenError`].
@@ -349,18 +296,12 @@ fn read_compact(reader: &mut Reader) -> Option<Session> {
             spread: spread_numbered(kind & 3)?,
         });
     }
-    Some(Session {
-        partitions,
-        forgotten,
-        came_plain: false,
-    })
+    Some(Session { partitions, forgotten })
 }
 
+/// Reads the tokens that clients have kept since data format 4.
 fn read_plain(reader: &mut Reader) -> Option<Session> {
-    let mut session = Session {
-        came_plain: true,
-        ..Session::default()
-    };
+    let mut session = Session::default();
     while !reader.is_empty() {
         let placement = reader.u8("placement").ok()?;
         session.partitions.push(SeenPartition {

@@ -16,7 +16,6 @@ use crate::vote::{Digest, Founder, Vote};
 pub(crate) struct Sighting<'a> {
     pub(crate) member: &'a Member,
     pub(crate) candidate: &'a Candidate,
-    pub(crate) knows_machines: bool,
     /// Whether it is alive and has no cluster yet. Its vote counts even when it is not in sight.
     pub(crate) in_sight: bool,
 }
@@ -169,13 +168,6 @@ impl Founding {
             .collect::<Vec<_>>();
         let members = || founders.iter().map(|founder| &founder.member);
         check_machines(members()).map_err(|split| Obstacle::Problem(split.to_string()))?;
-        let has_machines = members().any(|member| member.machine.is_some());
-        if let Some(older) = seen.iter().find(|sighting| has_machines && !sighting.knows_machines) {
-            let name = &older.member.name;
-            return Err(Obstacle::Problem(format!(
-                "--machine needs this version on all founders: upgrade {name}"
-            )));
-        }
         let vote = Vote::new(founders, self.replicas, self.partitions);
         let (count, expect) = (vote.founders().len(), self.expect);
         let names = names(vote.founders().iter().map(|founder| &founder.member.name));

@@ -6,7 +6,7 @@
 //! - A node dials a [`Contact`]. Its hello, the *call*, names the node that it looks for. Any other node only says who it is, and learns
 //!   nothing from the call. The caller dials again later.
 //! - Only the hello that answers a call says what its sender knows about the receiver: [`Hello::seen`] and [`Hello::witnessed`]. A caller
-//!   cannot know who will answer. Nodes of protocol 9 send both in their calls too, and they are ignored there.
+//!   cannot know who will answer.
 //! - A node without a cluster enters one only if it has looked for it, or has a place in its ring: see
 //!   [`Membership::check_call`](crate::Membership::check_call).
 
@@ -62,10 +62,6 @@ pub struct WallClock {
 /// The first message of a node on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest protocol version that the sender supports.
-    pub protocol_min: u16,
-    /// The newest protocol version that the sender supports.
-    pub protocol_max: u16,
     /// The sender's cluster. `None` until it has formed or joined one.
     pub cluster: Option<ClusterId>,
     /// The sender's own record.
@@ -76,12 +72,11 @@ pub struct Hello {
     pub witnessed: Option<Witnessed>,
     /// The sender's monotonic clock.
     pub clock: Instant,
-    /// The sender's wall clock. Older versions do not send it.
-    pub wall: Option<WallClock>,
-    /// Whom the hello is for. `None` in a call to an address of `--join`, and from nodes of protocol 9. Only sent with [`Hello::wall`],
-    /// because fields can only be appended.
+    /// The sender's wall clock.
+    pub wall: WallClock,
+    /// Whom the hello is for. `None` in a call to an address of `--join`.
     pub to: Option<Addressee>,
-    /// The sender's machine, if it names one. Only sent with [`Hello::wall`], too. Before any later field, `None` must be sent as the empty text.
+    /// The sender's machine, if it names one.
     pub machine: Option<MachineName>,
 }
 
@@ -172,17 +167,6 @@ pub enum HelloError {
         /// The peer.
         name: NodeName,
     },
-    /// The two nodes have no protocol version in common.
-    #[error("{name} supports protocol versions {} to {}, but this node {} to {}: upgrade the older node",
-        .theirs.0, .theirs.1, .ours.0, .ours.1)]
-    Protocol {
-        /// The peer.
-        name: NodeName,
-        /// The peer's oldest and newest version.
-        theirs: (u16, u16),
-        /// This node's oldest and newest version.
-        ours: (u16, u16),
-    },
     /// The hello has a number that no node can have reached.
     #[error("the hello of {name} has a number that no node can have reached")]
     Implausible {
@@ -200,8 +184,6 @@ pub enum HelloError {
 impl Hello {
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, u64::from(self.protocol_min));
-        put_varint(out, u64::from(self.protocol_max));
         encode_cluster(self.cluster, out);
         self.record.encode(out);
         // Incarnations start at 1, so 0 encodes `None`.
@@ -210,26 +192,15 @@ impl Hello {
         put_varint(out, incarnation);
         put_varint(out, batch);
         put_varint(out, self.clock.nanos());
-        if let Some(wall) = self.wall {
-            put_varint(out, wall.millis);
-            wall.last_stamp.encode(out);
-            encode_addressee(self.to.as_ref(), out);
-            if let Some(machine) = &self.machine {
-                put_bytes(out, machine.as_str().as_bytes());
-            }
-        }
+        put_varint(out, self.wall.millis);
+        self.wall.last_stamp.encode(out);
+        encode_addressee(self.to.as_ref(), out);
+        put_bytes(out, self.machine.as_ref().map_or("", MachineName::as_str).as_bytes());
     }
 
     /// Decodes the output of [`Hello::encode`].
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let protocol_min = version(reader)?;
-        let protocol_max = version(reader)?;
-        if protocol_min > protocol_max {
-            return Err(reader.malformed("protocol range"));
-        }
-        let mut hello = Self {
-            protocol_min,
-            protocol_max,
+        Ok(Self {
             cluster: decode_cluster(reader)?,
             record: MemberRecord::decode(reader)?,
             seen: Some(reader.varint("incarnation")?).filter(|&seen| seen > 0),
@@ -239,24 +210,13 @@ impl Hello {
             })
             .filter(|witnessed| witnessed.incarnation > 0),
             clock: Instant::from_nanos(reader.varint("clock")?),
-            wall: if reader.is_empty() {
-                None
-            } else {
-                Some(WallClock {
-                    millis: reader.varint("wall clock")?,
-                    last_stamp: Timestamp::decode(reader)?,
-                })
+            wall: WallClock {
+                millis: reader.varint("wall clock")?,
+                last_stamp: Timestamp::decode(reader)?,
             },
-            to: None,
-            machine: None,
-        };
-        if !reader.is_empty() {
-            hello.to = decode_addressee(reader)?;
-        }
-        if !reader.is_empty() {
-            hello.machine = decode_machine(reader)?;
-        }
-        Ok(hello)
+            to: decode_addressee(reader)?,
+            machine: decode_machine(reader)?,
+        })
     }
 }
 
@@ -279,10 +239,6 @@ fn decode_addressee(reader: &mut Reader) -> Result<Option<Addressee>, DecodeErro
     };
     let name = decode_name(reader)?;
     Ok(Some(Addressee { name, is_in_ring }))
-}
-
-fn version(reader: &mut Reader) -> Result<u16, DecodeError> {
-    u16::try_from(reader.varint("protocol version")?).map_err(|_| reader.malformed("protocol version"))
 }
 
 pub(crate) fn encode_cluster(cluster: Option<ClusterId>, out: &mut Vec<u8>) {

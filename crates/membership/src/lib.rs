@@ -29,10 +29,9 @@ pub use detector::{Detector, Liveness, Timing};
 pub use gossip::{Advertised, Candidate, Formation, Gossip, ShownVote};
 pub use hello::{Addressee, Contact, Hello, HelloError, WallClock, Witnessed};
 pub use membership::{Known, MemberState, Membership, Settings};
-pub use pace::{Pace, QUIET_SINCE};
+pub use pace::Pace;
 pub use record::{
-    ClusterId, ClusterIdError, MACHINES_SINCE, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_VERSION_BYTES, MemberRecord,
-    next_incarnation,
+    ClusterId, ClusterIdError, MAX_ADDRESS_BYTES, MAX_MEMBERS, MAX_VERSION_BYTES, MemberRecord, next_incarnation,
 };
 pub use secret::Secret;
 pub use vote::{Digest, Founder, MAX_FOUNDERS, Vote};

@@ -50,8 +50,6 @@ pub struct Settings {
     pub replicas: u8,
     /// The number of partitions, if the node founds a cluster.
     pub partitions: Partitions,
-    /// The oldest and newest protocol version that the node supports.
-    pub protocol: (u16, u16),
 }
 
 /// The cluster that the node belonged to before a restart.
@@ -109,7 +107,6 @@ pub struct MemberState<'a> {
 ///     watches: 4,
 ///     replicas: 3,
 ///     partitions: Partitions::default(),
-///     protocol: (1, 1),
 /// };
 /// let mut membership = Membership::new(settings, None, Secret::new([7; 32]), None);
 /// let mut out = Vec::new();
@@ -130,7 +127,6 @@ pub struct Membership {
     timing: Timing,
     watches: usize,
     wakefulness: Wakefulness,
-    protocol: (u16, u16),
     advertised: Advertised,
     cluster: Option<(ClusterId, Secret)>,
     /// The only cluster that this node may enter. `None` if it may enter any.
@@ -174,7 +170,6 @@ impl Membership {
             timing: Timing::of(settings.heartbeat),
             watches: settings.watches,
             wakefulness: Wakefulness::default(),
-            protocol: settings.protocol,
             advertised: Advertised::default(),
             cluster: known.as_ref().map(|known| (known.cluster, known.key)),
             bound_to: settings.cluster,
@@ -458,16 +453,6 @@ impl Membership {
     /// A peer's versions of the ring and the bucket declarations, from its last message.
     pub fn advertised_by(&self, node: NodeId) -> Option<Advertised> {
         self.peers.get(&node)?.advertised
-    }
-
-    /// Refuses peers that lack this protocol version from now on.
-    pub fn require_protocol(&mut self, least: u16) {
-        self.protocol.0 = least.clamp(self.protocol.0, self.protocol.1);
-    }
-
-    /// The newest protocol version that a peer supports. `None` if it has not connected since this node started.
-    pub fn protocol_of(&self, node: NodeId) -> Option<u16> {
-        self.peers.get(&node)?.protocol
     }
 
     /// A lower bound of a peer's clock, used for deadlines in requests to that peer. `None` before its first message.

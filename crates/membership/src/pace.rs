@@ -2,13 +2,10 @@
 
 use annulus_causality::Instant;
 
-/// The first protocol version whose nodes can be quiet.
-pub const QUIET_SINCE: u16 = 11;
-
 /// What the sender of gossip wants from its receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pace {
-    /// Heartbeats. Earlier versions know nothing else.
+    /// Heartbeats.
     #[default]
     Regular,
     /// Nothing. If both nodes have said this last, they send each other no heartbeats.

@@ -10,7 +10,7 @@ use crate::formation::Sighting;
 use crate::gossip::{Advertised, Candidate};
 use crate::hello::Contact;
 use crate::pace::{Pace, Paces};
-use crate::record::{ClusterId, MACHINES_SINCE, MemberRecord};
+use crate::record::{ClusterId, MemberRecord};
 
 /// Two clocks drift apart by at most one part in this many: NTP slews each by up to 500 ppm.
 const DRIFT: u32 = 1000;
@@ -58,8 +58,6 @@ pub(crate) struct Peer {
     pub(crate) paces: Paces,
     clock: Option<ClockReading>,
     pub(crate) cluster: Option<ClusterId>,
-    /// The newest protocol version that the peer supports, from its last hello.
-    pub(crate) protocol: Option<u16>,
     pub(crate) advertised: Option<Advertised>,
     /// The fingerprint of the peer's table of members, as last received on this connection.
     pub(crate) shown: Option<u64>,
@@ -91,7 +89,6 @@ impl Peer {
             paces: Paces::default(),
             clock: None,
             cluster: None,
-            protocol: None,
             advertised: None,
             shown: None,
             candidate: None,
@@ -145,7 +142,6 @@ impl Peer {
         let in_sight = self.liveness == Liveness::Alive && self.cluster.is_none();
         Some(Sighting {
             member: &self.member,
-            knows_machines: self.protocol.is_none_or(|protocol| protocol >= MACHINES_SINCE),
             candidate: self.candidate.as_ref()?,
             in_sight,
         })

@@ -14,9 +14,6 @@ pub const MAX_VERSION_BYTES: usize = 64;
 /// the square of the members.
 pub const MAX_MEMBERS: usize = 4096;
 
-/// The first protocol version whose nodes know machines.
-pub const MACHINES_SINCE: u16 = 11;
-
 const ENTROPY_BITS: u32 = 20;
 /// 2025-01-01, in seconds since the Unix epoch. Incarnations count from here because small numbers have shorter encodings.
 const FIRST_SECOND: u64 = 1_735_689_600;
@@ -84,8 +81,7 @@ pub fn next_incarnation(last: u64, wall_millis: u64, random: u64) -> u64 {
 /// A node's published description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRecord {
-    /// Name, region, zone and capacity, but no machine. Nodes of all versions pass records on, so their encoding is fixed. A node names its machine
-    /// in its [`Hello`](crate::Hello).
+    /// Name, region, zone and capacity, but no machine. A node names its machine in its [`Hello`](crate::Hello).
     pub member: Member,
     /// The address for clients, `host:port`.
     pub http: String,

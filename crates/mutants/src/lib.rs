@@ -125,8 +125,6 @@ mutants! {
     SplitEndsRecovery,
     /// A declaration moves a bucket by what it leaves out.
     DefaultsUndoMove,
-    /// A bucket is split off while a node runs a version that would misplace its keys.
-    SplitBesideOldNode,
     /// A node refuses to recover the ring while an earlier proposal of its own is undecided.
     RecoveryPutOff,
     /// A new owner of a partition serves it without having copied its data.

@@ -7,6 +7,7 @@ mod access;
 mod buckets;
 mod consumers;
 mod eras;
+pub(crate) mod format_6;
 mod holds;
 mod link_records;
 mod link_reports;
@@ -58,7 +59,7 @@ pub(crate) enum Kind {
 pub(crate) struct Changed {
     pub(crate) kind: Kind,
     /// What the caller must store.
-    pub(crate) stored: Vec<Named>,
+    pub(crate) stored: Named,
 }
 
 impl Catalog {
@@ -92,7 +93,7 @@ impl Catalog {
     /// Joins the records with the known ones.
     pub(crate) fn merge<R: Record>(&mut self, records: Vec<R>) -> Option<Changed> {
         let table = R::TABLE(self);
-        let stored = table.merge(records).then(|| R::store(table))?;
+        let stored = table.merge(records).then(|| (R::STORED_AS, table.encoded()))?;
         if R::KIND == Kind::Access {
             self.shown.invalidate();
         }

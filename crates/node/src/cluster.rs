@@ -20,7 +20,6 @@ mod silence;
 mod startup;
 mod time;
 mod token;
-mod versions;
 pub(crate) mod votes;
 pub(crate) mod vouching;
 
@@ -29,7 +28,6 @@ use std::collections::BTreeSet;
 use annulus_causality::Instant;
 use annulus_membership::{MemberRecord, Membership, Secret, next_incarnation};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::PROTOCOL_MIN;
 use annulus_ring::{Member, NodeId};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -219,6 +217,5 @@ fn membership_settings(
         watches: settings.watches,
         replicas: settings.replicas,
         partitions: settings.partitions,
-        protocol: (PROTOCOL_MIN, settings.newest_protocol),
     }
 }

@@ -176,10 +176,6 @@ pub enum Effect {
         cluster: String,
         /// The smallest number of copies that the cluster keeps of a key; `None` while the ring is not known.
         copies: Option<u8>,
-        /// Whether the cluster has had a link, or a follower. Then earlier versions must not open the directory.
-        has_had_links: bool,
-        /// The same if the ring has had a pin or a strong bucket, or has renamed a region.
-        needs_format_6: bool,
     },
     /// Write a line to the log.
     Log {

@@ -21,12 +21,11 @@ use rand::rngs::StdRng;
 
 use self::lanes::Lanes;
 use self::metrics::{MetricsSnapshot, Usage};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, format_6};
 use crate::cluster::Cluster;
 use crate::control::ceiling::check_numbers_of;
 use crate::control::declaring::Declaring;
 use crate::control::holding::follow_up_holds;
-use crate::control::merging::{note_followers, refuse_older_peers};
 use crate::control::topology::{advertise, confirm_epoch, log_ignored_options, note_cluster};
 use crate::control::views::recording_view;
 use crate::control::{Behaviour, Control, ControlPlane};
@@ -68,6 +67,7 @@ impl Node {
         let mut rng = StdRng::from_seed(seed);
         let mut outbox = Outbox::new(&settings, now.monotonic);
         let has_old_data = replica.last_batch() > 0;
+        format_6::convert(&mut replica)?;
         let catalog = Catalog::load(&|name| replica.get(name))?;
         let (cluster, last_incarnation) = Cluster::open(settings, &mut replica, &mut outbox, &mut rng, now)?;
         let mut node = Node {
@@ -88,7 +88,6 @@ impl Node {
         let control = &mut node.control();
         confirm_epoch(control.cluster, control.store);
         log_ignored_options(control.cluster, control.outbox);
-        refuse_older_peers(control.cluster, control.catalog);
         note_cluster(control);
         control.cluster.note_ring();
         advertise(control);
@@ -335,7 +334,7 @@ impl Node {
         plane.ring_changes.round(control);
         plane.links.each_second(control);
         follow_up_holds(control);
-        note_followers(control);
+        control.store.note_followers(control.catalog);
     }
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.
@@ -385,10 +384,10 @@ impl Node {
 
     fn with_wall_clock(&self, now: Now, hello: Hello) -> Hello {
         Hello {
-            wall: Some(WallClock {
+            wall: WallClock {
                 millis: now.wall_millis,
                 last_stamp: self.store.last_stamp().unwrap_or_default(),
-            }),
+            },
             ..hello
         }
     }

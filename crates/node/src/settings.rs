@@ -5,7 +5,6 @@ use std::time::Duration;
 use annulus_causality::{Instant, MAX_SKEW};
 use annulus_coordinator::MAX_SESSION_BYTES;
 use annulus_membership::ClusterId;
-use annulus_protocol::PROTOCOL_MAX;
 use annulus_ring::{Capacity, MachineName, NodeName, Partitions};
 use annulus_storage::{DEFAULT_HINT_LIMIT_BYTES, DEFAULT_HISTORY_BYTES, DEFAULT_LOG_LIMIT};
 
@@ -47,8 +46,6 @@ pub struct Settings {
     pub capacity: Capacity,
     /// The version of the program.
     pub version: String,
-    /// The newest protocol version to speak. The simulator lowers it, to test clusters of different builds.
-    pub newest_protocol: u16,
     /// The cluster's replication factor, 1 to 16.
     pub replicas: u8,
     /// The cluster's number of partitions.
@@ -121,7 +118,6 @@ impl Settings {
             machine: None,
             capacity: Capacity::default(),
             version: env!("CARGO_PKG_VERSION").into(),
-            newest_protocol: PROTOCOL_MAX,
             replicas: 3,
             partitions: Partitions::default(),
             strong_groups: 256,

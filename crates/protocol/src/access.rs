@@ -9,9 +9,6 @@
 
 use annulus_coordinator::{AccountName, AccountSettings, Revocation, TokenHash};
 
-/// The first protocol version that knows accounts.
-pub const ACCESS_SINCE: u16 = 10;
-
 /// Identifies one change. Of two changes, the greater one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Edit {

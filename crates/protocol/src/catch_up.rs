@@ -8,12 +8,6 @@ use bytes::Bytes;
 /// Each partition is divided into this many equal sub-ranges, each with its own fingerprint.
 pub const SUB_RANGES: usize = 16;
 
-/// The first protocol version whose nodes ignore the clock of a request that [continues a stream](Want::continues_stream).
-pub const BARE_STREAMS_SINCE: u16 = 11;
-
-/// The first protocol version with [`Message::ClocksWanted`](crate::Message::ClocksWanted).
-pub const CLOCKS_WANTED_SINCE: u16 = 10;
-
 /// One hash for the clocks and contents of a range of partitions. Only partitions that both nodes own are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRange {

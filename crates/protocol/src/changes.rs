@@ -8,9 +8,6 @@ use annulus_coordinator::{KeyEvent, Part, Place, Values};
 use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
 
-/// The first protocol version whose nodes serve backups.
-pub const BACKUPS_SINCE: u16 = 11;
-
 /// A request for the changes of the keys that the receiver serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pull {

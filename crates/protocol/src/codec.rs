@@ -15,13 +15,13 @@ mod links;
 mod replica;
 mod reply;
 mod request;
+mod stored;
 mod value;
 
 use annulus_causality::{DecodeError, Reader};
 use annulus_coordinator::Reply;
 use bytes::Bytes;
 
-use crate::PROTOCOL_MAX;
 use crate::message::Message;
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::{RegionLag, RegionReport};
@@ -30,7 +30,7 @@ use value::{Tagged, Wire};
 /// Why a frame is not a valid message. Close the connection: the following frames cannot be trusted either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// This protocol version has no message with this tag.
+    /// No message has this tag.
     #[error("unknown message tag {tag}")]
     UnknownTag {
         /// The first byte of the frame.
@@ -42,14 +42,14 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// Appends the encoded message to `out`. `protocol` is the version that both nodes have agreed on in the handshake.
+    /// Appends the encoded message to `out`.
     ///
     /// [`Message::Forwarded`] can only carry answers about a key. Any other answer is encoded as [`Failure::NotReady`]; nodes
     /// never send one.
     ///
     /// [`Failure::NotReady`]: annulus_coordinator::Failure::NotReady
-    pub fn encode(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.put(out, protocol);
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.put(out);
     }
 
     /// Decodes a message. Safe for untrusted input: memory use is at most a small multiple of the frame's length.
@@ -58,10 +58,10 @@ impl Message {
     ///
     /// # Errors
     /// [`MessageError`] if the frame is not exactly one valid message.
-    pub fn decode(frame: Bytes, protocol: u16) -> Result<Self, MessageError> {
+    pub fn decode(frame: Bytes) -> Result<Self, MessageError> {
         let tag = frame.first().copied();
         let mut reader = Reader::new(frame);
-        let message = Self::read(&mut reader, "message", protocol).map_err(|error| match tag {
+        let message = Self::read(&mut reader, "message").map_err(|error| match tag {
             Some(tag) if !Self::VARIANTS.iter().any(|&(known, _)| known == tag) => MessageError::UnknownTag { tag },
             _ => MessageError::Malformed(error),
         })?;
@@ -80,9 +80,9 @@ impl Message {
     }
 }
 
-/// Appends a reply as [`Message::Forwarded`] carries it in the newest protocol.
+/// Appends a reply as [`Message::Forwarded`] carries it.
 pub fn encode_reply(reply: &Reply, out: &mut Vec<u8>) {
-    reply.put(out, PROTOCOL_MAX);
+    reply.put(out);
 }
 
 /// Reads the encoding of [`encode_reply`].
@@ -91,12 +91,12 @@ pub fn encode_reply(reply: &Reply, out: &mut Vec<u8>) {
 /// If the bytes are not exactly one valid reply.
 pub fn decode_reply(bytes: Bytes) -> Result<Reply, DecodeError> {
     let mut reader = Reader::new(bytes);
-    let reply = Reply::read(&mut reader, "reply", PROTOCOL_MAX)?;
+    let reply = Reply::read(&mut reader, "reply")?;
     reader.finish("reply").map(|()| reply)
 }
 
 value::wire_enum!(Message {
-    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed since 10, is_full since 10, regions since 10, access_fingerprint since 10, links_fingerprint since 10, losses since 11, has_hints since 11, vouching since 11 },
+    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed, is_full, regions, access_fingerprint, links_fingerprint, losses, has_hints, vouching },
     2 => Topology(topology),
     3 => Buckets(records),
     4 => Declare { request, record },
@@ -106,12 +106,12 @@ value::wire_enum!(Message {
     8 => Read(read),
     9 => ReadDone { request, result },
     10 => Forward(forward),
-    11 => Forwarded { number, attempt, reply, timeline since 10 },
+    11 => Forwarded { number, attempt, reply, timeline },
     12 => List(list),
-    13 => Listed { request, result, behind since 11 },
+    13 => Listed { request, result, behind },
     14 => HintsWait { offers },
     15 => HintsWanted { sequences },
-    16 => Hint { sequence, delta, is_outdated since 11 },
+    16 => Hint { sequence, delta, is_outdated },
     17 => HintTaken { sequence },
     18 => ClockHashes { durable, synced, epoch, ranges },
     19 => Clocks { answer, clocks },
@@ -125,14 +125,14 @@ value::wire_enum!(Message {
     27 => Consumers(records),
     28 => DeclareConsumer { request, record },
     29 => ListBuckets { request, after },
-    30 => BucketsListed { request, buckets, has_more, is_complete, catalog since 11 },
+    30 => BucketsListed { request, buckets, has_more, is_complete, catalog },
     31 => Relay(relay),
     32 => Relayed { coordinator, write },
     33 => Echo { sent },
     34 => Echoed { sent },
     35 => ClocksWanted(partitions),
-    36 => Hold { request, bucket, rank since 11 },
-    37 => Release { bucket, rank since 11 },
+    36 => Hold { request, bucket, rank },
+    37 => Release { bucket, rank },
     38 => Access(records),
     39 => DeclareAccess { request, record },
     40 => Inspect { request, question },
@@ -170,7 +170,7 @@ value::wire_struct!(PeerWrite {
     durability,
     hint_for,
     delta,
-    abridged since 11
+    abridged
 });
 value::wire_struct!(PeerRelay { on, write });
 value::wire_struct!(PeerRead {
@@ -181,5 +181,24 @@ value::wire_struct!(PeerRead {
     omit,
     asks
 });
-value::wire_struct!(PeerForward { id, attempt, start_by, deadline, identity, request, declared since 10, is_explained since 10 });
-value::wire_struct!(PeerList { request, deadline, epoch, bucket, prefix, start, limit, is_strict, with_hidden since 11 });
+value::wire_struct!(PeerForward {
+    id,
+    attempt,
+    start_by,
+    deadline,
+    identity,
+    request,
+    declared,
+    is_explained
+});
+value::wire_struct!(PeerList {
+    request,
+    deadline,
+    epoch,
+    bucket,
+    prefix,
+    start,
+    limit,
+    is_strict,
+    with_hidden
+});

@@ -5,9 +5,6 @@ use annulus_consensus::log::{Config, Envelope, Point};
 use annulus_coordinator::{Failure, ListRequest, Page, Transacted, Transaction};
 use annulus_ring::{Bucket, Group, Key, Placement};
 
-/// The first protocol version with strong buckets.
-pub const GROUPS_SINCE: u16 = 11;
-
 /// A message between two replicas of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMessage {

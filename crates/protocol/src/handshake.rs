@@ -1,12 +1,13 @@
-//! The handshake: both nodes identify themselves and agree on a protocol version before the first message.
+//! The handshake: both nodes name their protocol and identify themselves before the first message.
 //!
 //! The dialler sends [`MAGIC`] and a frame with its [`Hello`]. The acceptor answers with [`MAGIC`] and a frame with its own
 //! [`Hello`]. If it rejects the dialler, it answers with [`Refused`] instead and closes the connection.
 //!
-//! The format of the handshake never changes, because the nodes do not know each other's version yet. Later versions may only
-//! append fields, which older versions ignore.
+//! A hello begins with the oldest and the newest protocol of its sender, which are both [`PROTOCOL`]. That beginning and the encoding
+//! of a refusal never change, so that nodes of any two protocols can tell their operators why they do not connect.
 
-use annulus_causality::{DecodeError, Reader, put_bytes, put_u8};
+use annulus_causality::{DecodeError, Reader, put_bytes, put_u8, put_varint};
+use annulus_coordinator::{PROTOCOL, UPGRADE_STEP};
 use annulus_membership::{Hello, MAX_ADDRESS_BYTES};
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -14,21 +15,6 @@ use crate::frame::{FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES
 
 /// The first bytes that each side sends on a connection.
 pub const MAGIC: [u8; 8] = *b"ANNULUS\0";
-
-/// The oldest protocol version that this build supports.
-pub const PROTOCOL_MIN: u16 = 9;
-
-/// The newest protocol version that this build supports.
-pub const PROTOCOL_MAX: u16 = 11;
-
-/// The first protocol version that has [`annulus_causality::Change::Reset`] and [`annulus_causality::Change::Replace`].
-pub const RESET_SINCE: u16 = 11;
-
-/// The first protocol version whose nodes know pins and renamed regions, and catch up with owners that leave when a partition loses copies.
-pub const PINS_SINCE: u16 = 11;
-
-/// The first protocol whose nodes can read a ring that [has moved buckets](annulus_ring::Ring::has_moved_buckets).
-pub const MOVES_SINCE: u16 = 11;
 
 /// Longer reasons in [`Refused`] are truncated.
 pub const MAX_REASON_BYTES: usize = 512;
@@ -62,7 +48,7 @@ impl Refused {
         self
     }
 
-    /// The peer address of a live node with the dialler's name, if that is the reason. Older versions do not send it.
+    /// The peer address of a live node with the dialler's name, if that is the reason.
     pub fn duplicate(&self) -> Option<&str> {
         self.duplicate.as_deref()
     }
@@ -71,27 +57,6 @@ impl Refused {
     pub fn reason(&self) -> &str {
         &self.reason
     }
-}
-
-/// The newest protocol version that both nodes support.
-///
-/// # Errors
-/// [`Refused`] if there is none. The acceptor sends it to the dialler.
-pub fn negotiate(mine: &Hello, theirs: &Hello) -> Result<u16, Refused> {
-    let newest = mine.protocol_max.min(theirs.protocol_max);
-    let oldest = mine.protocol_min.max(theirs.protocol_min);
-    if oldest <= newest {
-        return Ok(newest);
-    }
-    Err(Refused::new(format!(
-        "no common protocol version: {} supports {} to {}, {} supports {} to {}; upgrade the older node",
-        mine.record.member.name,
-        mine.protocol_min,
-        mine.protocol_max,
-        theirs.record.member.name,
-        theirs.protocol_min,
-        theirs.protocol_max,
-    )))
 }
 
 /// The first frame from each side of a connection.
@@ -120,6 +85,8 @@ impl Opening {
         match self {
             Self::Hello(hello) => {
                 put_u8(out, HELLO);
+                put_varint(out, PROTOCOL);
+                put_varint(out, PROTOCOL);
                 hello.encode(out);
             }
             Self::Refused(refused) => {
@@ -132,10 +99,13 @@ impl Opening {
         }
     }
 
-    fn decode(payload: Bytes) -> Result<Self, DecodeError> {
+    fn decode(payload: Bytes) -> Result<Self, HandshakeError> {
         let mut reader = Reader::new(payload);
         match reader.u8("opening")? {
-            HELLO => Hello::decode(&mut reader).map(Self::Hello),
+            HELLO => match (reader.varint("protocol")?, reader.varint("protocol")?) {
+                (_, PROTOCOL) => Ok(Self::Hello(Hello::decode(&mut reader)?)),
+                (_, theirs) => Err(HandshakeError::OtherProtocol { theirs }),
+            },
             REFUSED => {
                 let refused = Refused::new(reader.string("reason")?);
                 if reader.is_empty() {
@@ -143,11 +113,11 @@ impl Opening {
                 }
                 let duplicate = reader.string("peer address")?;
                 if duplicate.len() > MAX_ADDRESS_BYTES || duplicate.contains(char::is_control) {
-                    return Err(reader.malformed("peer address"));
+                    return Err(reader.malformed("peer address").into());
                 }
                 Ok(Self::Refused(refused.because_of(duplicate)))
             }
-            _ => Err(reader.malformed("opening")),
+            _ => Err(reader.malformed("opening").into()),
         }
     }
 }
@@ -160,6 +130,14 @@ pub enum HandshakeError {
     Magic {
         /// The first bytes received, at most as many as [`MAGIC`] has.
         got: Bytes,
+    },
+    /// The peer runs a version of annulus with another protocol. The text goes to the logs of both nodes.
+    #[error(
+        "one node speaks protocol {PROTOCOL} and the other {theirs}, so they cannot be in one cluster; {UPGRADE_STEP}"
+    )]
+    OtherProtocol {
+        /// The peer's newest protocol.
+        theirs: u64,
     },
     /// The frame is too large or damaged.
     #[error(transparent)]
@@ -199,7 +177,7 @@ impl Handshake {
             return Ok(None);
         }
         match self.frames.next_frame()? {
-            Some(payload) => Ok(Some(Opening::decode(payload)?)),
+            Some(payload) => Opening::decode(payload).map(Some),
             None => Ok(None),
         }
     }

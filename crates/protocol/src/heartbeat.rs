@@ -9,9 +9,6 @@ use bytes::Bytes;
 use crate::frame::{FrameError, append_frame_within};
 use crate::message::Message;
 
-/// The first protocol version whose diallers read heartbeats. Older ones close a connection on which they receive anything.
-pub const HEARTBEATS_SINCE: u16 = 10;
-
 /// The longest payload of a heartbeat.
 pub const MAX_HEARTBEAT_BYTES: u32 = 64;
 
@@ -53,16 +50,17 @@ impl Heartbeat {
         })
     }
 
-    /// Decodes the payload of a frame. Ignores what later versions may append.
+    /// Decodes the payload of a frame.
     ///
     /// # Errors
     /// [`DecodeError`] if the frame is not a heartbeat.
     pub fn decode(payload: Bytes) -> Result<Heartbeat, DecodeError> {
         let mut reader = Reader::new(payload);
-        Ok(Heartbeat {
+        let heartbeat = Heartbeat {
             incarnation: reader.varint("incarnation")?,
             clock: Instant::from_nanos(reader.varint("clock")?),
             wall_millis: reader.varint("wall clock")?,
-        })
+        };
+        reader.finish("heartbeat").map(|()| heartbeat)
     }
 }

@@ -6,12 +6,6 @@ use annulus_ring::{Bucket, NodeId, Placement};
 
 use crate::message::{Refusal, WireKey};
 
-/// The first protocol version with [`Message::Inspect`](crate::Message::Inspect).
-pub const INSPECT_SINCE: u16 = 10;
-
-/// The first protocol version with [`Question::History`] and [`Question::Sample`].
-pub const HISTORY_SINCE: u16 = 11;
-
 /// What a node is asked about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {

@@ -1,7 +1,7 @@
 //! The protocol between nodes: handshake, frames and messages.
 //!
-//! - Every connection starts with a handshake. Both nodes send a [`Hello`] and agree on a protocol version, or the acceptor
-//!   sends [`Refused`] with the reason.
+//! - Every connection starts with a handshake. Both nodes send a [`Hello`], or the acceptor sends [`Refused`] with the reason.
+//!   A node speaks one [protocol](annulus_coordinator::PROTOCOL), and refuses all others.
 //! - After the handshake, a connection carries messages in one direction, from the dialler to the acceptor. Every node dials
 //!   every other node, and sends its answers on its own connection. Only [`Heartbeat`]s to other regions take the other direction.
 //! - Each [`Message`] is one frame. Between regions, frames are compressed if that saves enough ([`Packer`]).
@@ -27,30 +27,24 @@ mod packed;
 mod peer;
 mod regions;
 
-pub use access::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Edit};
-pub use catch_up::{
-    BARE_STREAMS_SINCE, CLOCKS_WANTED_SINCE, Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES,
-    StreamWant, Want,
-};
-pub use changes::{BACKUPS_SINCE, Pull, PullFrom, Pulled};
+pub use access::{AccessRecord, Account, AccountRecord, Edit};
+pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
+pub use changes::{Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
 pub use codec::{MessageError, decode_reply, encode_reply};
 pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};
-pub use groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
-pub use handshake::{
-    Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, MOVES_SINCE, Opening, PINS_SINCE, PROTOCOL_MAX, PROTOCOL_MIN,
-    RESET_SINCE, Refused, negotiate,
-};
-pub use heartbeat::{HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES};
-pub use inspect::{Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Outline, Question, SizeSample, VersionOutline};
+pub use groups::{Ask, Claim, GroupMessage, Leads, Orphan, Successor, Told, Wish};
+pub use handshake::{Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening, Refused};
+pub use heartbeat::{Heartbeat, MAX_HEARTBEAT_BYTES};
+pub use inspect::{Finding, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 pub use links::{
-    CHECKS_SINCE, CLUSTER_LINKS_SINCE, CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition,
-    LinkProgress, LinkRecord, SourceRole, StandbyLink,
+    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+    StandbyLink,
 };
 pub use message::{
-    Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, RANKS_SINCE, Rank,
-    Refusal, RequestId, Vouching, WireKey, WriteIdentity,
+    Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, Rank, Refusal,
+    RequestId, Vouching, WireKey, WriteIdentity,
 };
-pub use packed::{MAX_PART_BYTES, PACKED_SINCE, Packer, Unpacker};
-pub use peer::{ABRIDGED_SINCE, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
+pub use packed::{MAX_PART_BYTES, Packer, Unpacker};
+pub use peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 pub use regions::{RegionLag, RegionReport};

@@ -5,15 +5,6 @@ use annulus_coordinator::{Divergence, Link, LinkCounts, LinkName, Pairing, Verif
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
-/// The first protocol version that knows links.
-pub const LINKS_SINCE: u16 = 10;
-
-/// The first protocol version whose links compare their buckets with their sources, and whose nodes tell each other of losses.
-pub const CHECKS_SINCE: u16 = 11;
-
-/// The first protocol version that knows links for all buckets.
-pub const CLUSTER_LINKS_SINCE: u16 = 11;
-
 /// The declaration of a link. If nodes have different ones, the greatest [rank](LinkRecord::rank) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkRecord {
@@ -25,8 +16,7 @@ pub struct LinkRecord {
     pub by: NodeId,
     /// The `version` that added the link. A link that is removed and added again is another one.
     ///
-    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of. A removal by a node
-    /// of protocol 10 keeps the link's `created`.
+    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of.
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,

@@ -85,7 +85,7 @@ pub enum DeltaKind {
     Write,
     /// It merges the key from a linked cluster. Change feeds get an event only if that changes something.
     Merge,
-    /// A node removes expired versions. Nodes of protocol 10 get it as [`DeltaKind::Write`].
+    /// A node removes expired versions.
     Expiry,
 }
 
@@ -128,7 +128,7 @@ pub enum Refusal {
     TooOld,
     /// The node's log has never reached this place, although it has named it. Only requests for linked clusters get this.
     Restored,
-    /// As `TooOld`, but the log has reached this place, so the disk is no older than the token. Only links that check their source get this.
+    /// As `TooOld`, but the log has reached this place, so the disk is no older than the token. Only links get this.
     Trimmed,
     /// The node cannot complete an [abridged](crate::PeerWrite::abridged) write. Nothing was done.
     LacksVersions,
@@ -187,7 +187,7 @@ pub struct BucketRecord {
     pub config: Option<BucketConfig>,
     /// The policies that the bucket has had before, if it has changed between `siblings` and `lww`. The earliest is first.
     pub eras: Vec<annulus_causality::Era>,
-    /// The version of the last declaration that has changed the bucket's placement. 0 if the cluster had no strong buckets then. So a node that has missed
+    /// The version of the last declaration that has changed the bucket's placement. So a node that has missed
     /// this change cannot undo it by a later declaration, which would hide all keys.
     pub placed: u64,
     /// When an operator last changed the settings that links copy, in any cluster. 0 if they have always been the defaults. `None` means `version`.
@@ -195,9 +195,6 @@ pub struct BucketRecord {
     /// Whether a standby's link has left out the bucket's keys, because it is strong on either side. After a promotion, it answers only once an operator accepts that.
     pub lacks_keys: bool,
 }
-
-/// The first protocol version in which a hold names the [`Rank`] of its declaration, and does not end by time.
-pub const RANKS_SINCE: u16 = 11;
 
 /// The order of a bucket's declarations. The fields are those of [`BucketRecord`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -254,8 +251,8 @@ pub enum Message {
         silent: Vec<NodeId>,
         /// The fingerprint of the sender's records of consumers.
         consumers_fingerprint: u64,
-        /// Whether other members have confirmed the epoch on the sender's disk. `None` if the sender does not say.
-        is_epoch_confirmed: Option<bool>,
+        /// Whether other members have confirmed the epoch on the sender's disk.
+        is_epoch_confirmed: bool,
         /// Whether the sender's disk is too full for new values.
         is_full: bool,
         /// How far other regions are behind. A receiver in another region hears only about its own. `None` if there is only one region.
@@ -293,17 +290,17 @@ pub enum Message {
         request: u64,
         /// The bucket.
         bucket: Bucket,
-        /// Of the declaration that is to come. Since protocol 11.
-        rank: Option<Rank>,
+        /// Of the declaration that is to come.
+        rank: Rank,
     },
     /// The declaration has failed, and the bucket takes writes again.
     Release {
         /// The bucket.
         bucket: Bucket,
-        /// Of that declaration. Since protocol 11.
-        rank: Option<Rank>,
+        /// Of that declaration.
+        rank: Rank,
     },
-    /// The sender still waits for a declaration. The receiver sends a record that settles it, or [`Message::Release`], or else waits too. Since protocol 11.
+    /// The sender still waits for a declaration. The receiver sends a record that settles it, or [`Message::Release`], or else waits too.
     StillHeld {
         /// The bucket.
         bucket: Bucket,

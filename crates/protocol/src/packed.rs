@@ -11,9 +11,6 @@ use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_ma
 
 use crate::frame::{FrameError, FrameReader, MAX_FRAME_BYTES, append_frame};
 
-/// The first protocol version whose acceptors understand packed frames.
-pub const PACKED_SINCE: u16 = 10;
-
 /// The longest part. A frame never expands to more than this.
 pub const MAX_PART_BYTES: usize = 128 << 10;
 

@@ -9,9 +9,6 @@ use bytes::Bytes;
 
 use crate::message::{Asks, Delta, RequestId, WireKey, WriteIdentity};
 
-/// The first version of the protocol with [`PeerWrite::abridged`].
-pub const ABRIDGED_SINCE: u16 = 11;
-
 /// Asks a replica to store a delta.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PeerWrite {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use annulus_membership::{Contact, Hello, Witnessed};
-use annulus_protocol::{FrameReader, MAX_FRAME_BYTES, Message, PROTOCOL_MAX, append_frame};
+use annulus_membership::Contact;
+use annulus_protocol::{FrameReader, MAX_FRAME_BYTES, Message, append_frame};
 
 use crate::queue::Nanos;
 
@@ -47,20 +47,6 @@ pub(crate) struct Connection {
     pub(crate) doubled: u32,
     /// The kind of message that will be lost once.
     pub(crate) loses: Option<&'static str>,
-}
-
-/// Calls of protocol 9 do not say whom they are for. But they say what the caller knows about the last node that it has found at the address.
-/// Here, that is never the receiver.
-pub(crate) fn call_of_previous_version(call: Hello) -> Hello {
-    Hello {
-        seen: Some(u64::MAX / 2),
-        witnessed: Some(Witnessed {
-            incarnation: 1,
-            batch: u64::MAX / 2,
-        }),
-        to: None,
-        ..call
-    }
 }
 
 impl Connection {
@@ -137,9 +123,9 @@ impl Connection {
 ///
 /// # Errors
 /// If the receiver accepts the message, or waits for more bytes.
-pub(crate) fn read_damaged(message: &Message, protocol: u16, dice: u64) -> Result<(), String> {
+pub(crate) fn read_damaged(message: &Message, dice: u64) -> Result<(), String> {
     let mut bytes = Vec::new();
-    append_frame(&mut bytes, |out| message.encode(out, protocol)).map_err(|error| error.to_string())?;
+    append_frame(&mut bytes, |out| message.encode(out)).map_err(|error| error.to_string())?;
     let place = (dice % bytes.len() as u64) as usize;
     bytes[place] ^= 1 << ((dice >> 32) % 8);
     let mut reader = FrameReader::new(MAX_FRAME_BYTES);
@@ -150,7 +136,7 @@ pub(crate) fn read_damaged(message: &Message, protocol: u16, dice: u64) -> Resul
             "the receiver waits for the rest of a {} with a damaged byte at {place}",
             message.kind()
         )),
-        Ok(Some(payload)) => match Message::decode(payload, protocol) {
+        Ok(Some(payload)) => match Message::decode(payload) {
             Err(_) => Ok(()),
             Ok(_) => Err(format!(
                 "the receiver accepted a {} with a damaged byte at {place}",
@@ -163,15 +149,8 @@ pub(crate) fn read_damaged(message: &Message, protocol: u16, dice: u64) -> Resul
 /// The number of bytes that a message takes.
 pub(crate) fn length(message: &Message) -> u64 {
     let mut bytes = Vec::new();
-    message.encode(&mut bytes, PROTOCOL_MAX);
+    message.encode(&mut bytes);
     bytes.len() as u64
-}
-
-/// A message as a node of another version reads it.
-pub(crate) fn translated(message: &Message, protocol: u16) -> Message {
-    let mut bytes = Vec::new();
-    message.encode(&mut bytes, protocol);
-    Message::decode(bytes.into(), protocol).expect("every supported version can be decoded")
 }
 
 /// Checks that a message is unchanged after encoding and decoding.
@@ -180,8 +159,8 @@ pub(crate) fn translated(message: &Message, protocol: u16) -> Message {
 /// If it is not.
 pub(crate) fn check_codec(message: &Message) -> Result<(), String> {
     let mut bytes = Vec::new();
-    message.encode(&mut bytes, PROTOCOL_MAX);
-    match Message::decode(bytes.into(), PROTOCOL_MAX) {
+    message.encode(&mut bytes);
+    match Message::decode(bytes.into()) {
         Ok(read) if read == *message => Ok(()),
         Ok(read) => Err(format!("{message:?} was decoded as {read:?}")),
         Err(error) => Err(format!("{message:?} cannot be decoded: {error}")),

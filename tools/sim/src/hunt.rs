@@ -234,7 +234,6 @@ fn scope(mutant: Mutant) -> Scope {
             Some(3),
         ),
         Mutant::DefaultsUndoMove => (&["moved-bucket"], &["registers"], Some(3)),
-        Mutant::SplitBesideOldNode => (&["moved-bucket", "upgrade"], &["registers"], Some(3)),
         Mutant::RecoveryPutOff => (&["declared-lost", "halving"], &["registers"], Some(3)),
         Mutant::StageTooEarly => (&["ring-change", "isolate"], &["registers", "churn"], Some(5)),
         Mutant::OldEpochAccepted => (&["ring-change", "pause"], &["listings"], Some(5)),

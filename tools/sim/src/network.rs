@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_membership::{Contact, Hello};
 use annulus_node::Input;
-use annulus_protocol::{HEARTBEATS_SINCE, Heartbeat, Message, PROTOCOL_MAX};
+use annulus_protocol::{Heartbeat, Message};
 use rand::RngExt;
 
 use crate::connection::{self, Connection, Generation};
@@ -178,11 +178,7 @@ impl World {
 
     fn call(&self, from: usize, contact: &Contact) -> Option<Hello> {
         let process = &self.processes[from];
-        let call = process.node.as_ref()?.call(process.now(self.now), contact)?;
-        Some(match process.settings.newest_protocol {
-            9 => connection::call_of_previous_version(call),
-            _ => call,
-        })
+        process.node.as_ref()?.call(process.now(self.now), contact)
     }
 
     /// The call and its answer, if both nodes accept each other.
@@ -227,12 +223,6 @@ impl World {
             let detail = format!("n{} asks n{} to keep a hint for {owner}", from + 1, to + 1);
             self.violated("no hints for other regions", detail);
         }
-        let protocol = [from, to].map(|node| self.processes[node].settings.newest_protocol);
-        let protocol = protocol[0].min(protocol[1]);
-        let message = match protocol {
-            PROTOCOL_MAX => message,
-            _ => connection::translated(&message, protocol),
-        };
         let loss = self.network.lost_per_million;
         let is_lost = !self.is_calm && loss > 0 && self.rng.random_ratio(loss, 1_000_000);
         let is_lost =
@@ -247,7 +237,7 @@ impl World {
         }
         if std::mem::take(&mut connection.corrupts) {
             let dice = self.rng.random();
-            if let Err(detail) = connection::read_damaged(&message, protocol, dice) {
+            if let Err(detail) = connection::read_damaged(&message, dice) {
                 self.violated("intact", detail);
             }
             // The receiver closes the connection.
@@ -272,12 +262,10 @@ impl World {
         if let Err(detail) = self.watch.cross_region.sent(message, regions) {
             self.violated("writes cross once", format!("n{}: {detail}", from + 1));
         }
-        let versions = [from, to].map(|node| self.processes[node].settings.newest_protocol);
         let back = self.connection(to, from);
         if let Some(heartbeat) = Heartbeat::of(message)
             && back.is_up
             && back.clogged == 0
-            && versions.iter().all(|version| *version >= HEARTBEATS_SINCE)
         {
             let generation = back.generation;
             let delay = self.rng.random_range(self.network.delay.0..=self.network.delay.1);

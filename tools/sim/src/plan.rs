@@ -309,10 +309,10 @@ impl Plan {
         self.linked.is_none() && !moves_disks
     }
 
-    /// Turns the first fault of the `usual` kind into a rarer one. Plans with an upgrade stay, because old nodes do not survive these.
+    /// Turns the first fault of the `usual` kind into a rarer one.
     fn vary_loss(&mut self, usual: &str, fault: &str) {
         let first = self.faults.iter().position(|fault| fault.fault == fault_named(usual));
-        if let Some(first) = first.filter(|_| !self.has_fault("upgrade")) {
+        if let Some(first) = first {
             let planned = &mut self.faults[first];
             planned.fault = fault_named(fault);
             planned.lasts = faults::ALL[planned.fault].least();

@@ -48,7 +48,7 @@ impl Object {
             let clearance = if caution.trusts_imports || is_counted_here {
                 Clearance::for_any()
             } else if version.is_unknown_copy() {
-                self.clearance_of_copy(total, &together, &clearances, receiver)
+                self.clearance_of_copy(total, &together, &clearances)
             } else {
                 Clearance::for_totals(together.iter().copied().filter(|held| held.version.is_unknown_copy()))
             };
@@ -65,16 +65,10 @@ impl Object {
     }
 
     /// A copy is cleared for the totals that come together with it. In a strong bucket it grows, and keeps the clearance of its earlier state.
-    fn clearance_of_copy(
-        &self,
-        copy: Total,
-        together: &[Held<'_>],
-        stored: &Clearances,
-        receiver: Receiver,
-    ) -> Clearance {
+    fn clearance_of_copy(&self, copy: Total, together: &[Held<'_>], stored: &Clearances) -> Clearance {
         let earlier = self.totals().find(|held| copy.includes(&held.total));
         let before = earlier.and_then(|held| stored.of(&held));
-        if before.map_or(receiver.has_old_nodes, Clearance::is_for_any) {
+        if before.is_some_and(Clearance::is_for_any) {
             return Clearance::for_any();
         }
         let cleared = self

@@ -130,7 +130,6 @@ impl Node {
             policy: ConflictPolicy::Counter,
             wall_ms: 0,
             before_loss_ms: 0,
-            has_old_nodes: false,
         };
         let to = caution.keep.map_or(self.cluster, |_| Origin::NOBODY);
         let before = self.object.clone();
@@ -431,25 +430,6 @@ fn resets_of_different_clusters_compete_only_if_these_share_the_counter() {
         }
         assert_eq!(hub.value(), expected);
     }
-}
-
-#[test]
-fn a_follower_that_knows_no_resets_gets_only_the_latest() {
-    let [mut one, mut other] = [1, 2].map(|node| Node::new(1, node));
-    one.change(&Change::Reset(3, Lineage::default()), 1);
-    let mut follower = Node::new(2, 1);
-    follower.hear(&one);
-    other.change(&Change::Reset(4, Lineage::default()), 2);
-    one.hear(&other);
-    let mut export = one
-        .object
-        .clone()
-        .export(ConflictPolicy::Counter, one.cluster, follower.cluster);
-    export.prepare_for_old_follower(ConflictPolicy::Counter, 0).unwrap();
-    let merged = follower.object.merge(follower.cluster, export, || crate::dot(1, 9));
-    assert_eq!((merged.object.versions().len(), merged.object.count(0).value), (1, 4));
-    follower.object = merged.object;
-    assert_eq!(follower.follow(&one, &wary(&one, Demand::Equal, None)), Ok(()));
 }
 
 #[test]

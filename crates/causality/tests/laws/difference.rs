@@ -88,7 +88,6 @@ impl Side {
             policy: ConflictPolicy::Siblings,
             wall_ms: 0,
             before_loss_ms: self.before_loss_ms,
-            has_old_nodes: false,
         };
         let export = source.object.clone().export(
             receiver.policy,
@@ -236,7 +235,6 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         policy,
         wall_ms: 9,
         before_loss_ms: 0,
-        has_old_nodes: false,
     };
     let admitted = here
         .admit(
@@ -263,7 +261,6 @@ fn a_lost_write_behind_an_expired_one_is_a_difference() {
         policy,
         wall_ms: 9,
         before_loss_ms: 0,
-        has_old_nodes: false,
     };
     let admit = |here: &Object, demand| {
         let export = there.clone().export(policy, SOURCE, Origin::NOBODY);

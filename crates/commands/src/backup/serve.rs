@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use annulus_backup::{Error, Generation, Keys, Moment, Point, Points, Selection, Time, Wanted};
 use annulus_causality::{Object, Origin, Reach};
 use annulus_coordinator::{
-    Asked, Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, SourceFacts,
+    Asked, Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, HeldKeys, NoPage, PROTOCOL, SourceFacts,
 };
 use annulus_ring::{Bucket, Key};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -129,13 +129,15 @@ impl Source {
                 return problem(
                     StatusCode::BAD_REQUEST,
                     "invalid-parameter",
-                    &format!("it is no request of a link ({error})"),
+                    &format!(
+                        "it is no request of a link of protocol {PROTOCOL} ({error}); the cluster and this command must have the same version"
+                    ),
                 );
             }
         };
         let own = generation.token.as_deref().unwrap_or_default();
         let since = request.since.as_deref().filter(|_| request.held.asked != Asked::Named);
-        let mut page = match (
+        let page = match (
             &request.held.asked,
             since.map(|token| token.split_once(NEXT_KEY).ok_or(token)),
         ) {
@@ -155,11 +157,6 @@ impl Source {
                 return problem(StatusCode::SERVICE_UNAVAILABLE, "not-ready", detail);
             }
         };
-        if let (Ok(Ok(page)), None) = (&mut page, &request.follower)
-            && let Err(why) = page.prepare_for_old_follower(generation.facts.kind.conflicts, now_ms())
-        {
-            return problem(StatusCode::SERVICE_UNAVAILABLE, "not-ready", why);
-        }
         match page {
             Ok(page) => respond(
                 StatusCode::OK,
@@ -176,7 +173,7 @@ impl Source {
         request: &FollowRequest,
         page: Result<FollowedPage, NoPage>,
     ) -> Followed {
-        let facts = request.follower.as_ref().map(|_| SourceFacts {
+        let facts = SourceFacts {
             origin: generation.facts.origin(),
             losses: generation.facts.losses(),
             is_declared: self.declarations.contains_key(request.bucket.as_str()),
@@ -187,7 +184,7 @@ impl Source {
             is_unanimous: true,
             // A switch waits for all writes of the real cluster, and a backup cannot know that it has them.
             barrier: Barrier::Ahead,
-        });
+        };
         Followed {
             cluster: self.cluster.clone(),
             wall_ms: self.point.time_ms,

@@ -199,10 +199,16 @@ proptest! {
             naive.entry(*partition).or_default().union(seen);
             prop_assert_eq!(&Session::open(&KEY, &session.seal(&KEY)), &Ok(session.clone()));
         }
-        let (plain, left_out) = session.seal_plain(&KEY);
-        let plain = Session::open(&KEY, &plain).unwrap();
+        // The form that clients have kept since data format 4.
+        let mut plain = Vec::new();
+        for (partition, dots) in session.partitions() {
+            plain.push(partition.placement.number());
+            annulus_causality::put_varint(&mut plain, partition.number().into());
+            dots.encode(&mut plain);
+        }
+        let plain = Session::decode(plain.into()).unwrap();
         for (partition, seen) in naive {
-            prop_assert_eq!((session.seen(&Layout::default(), partition), plain.seen(&Layout::default(), partition), left_out), (seen.clone(), seen, 0));
+            prop_assert_eq!((session.seen(&Layout::default(), partition), plain.seen(&Layout::default(), partition)), (seen.clone(), seen));
         }
     }
 

@@ -3,7 +3,9 @@
 use std::rc::Rc;
 
 use annulus_causality::DecodeError;
-use annulus_coordinator::{ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, Request, pack};
+use annulus_coordinator::{
+    ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, PROTOCOL, Request, UPGRADE_STEP, pack,
+};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -63,7 +65,7 @@ pub(crate) async fn page<S: Service>(
 
 fn unknown_request(error: DecodeError) -> Problem {
     let detail = format!(
-        "it is no request of a link that this version knows ({error}); programs read /v1/changes/{{bucket}} instead"
+        "it is no request of a link of protocol {PROTOCOL} ({error}); linked clusters must run the same version; {UPGRADE_STEP}; programs read /v1/changes/{{bucket}} instead"
     );
     invalid("body", &detail)
 }

@@ -8,7 +8,7 @@ use annulus_ring::{NodeId, NodeName};
 use super::Membership;
 use crate::action::Action;
 use crate::detector::Liveness;
-use crate::hello::{Addressee, Contact, Hello, HelloError};
+use crate::hello::{Addressee, Contact, Hello, HelloError, WallClock};
 use crate::peer::{Connection, Peer, Standing};
 use crate::record::{MAX_MEMBERS, MemberRecord};
 
@@ -54,14 +54,12 @@ impl Membership {
 
     fn hello(&self, now: Instant, to: Option<Addressee>) -> Hello {
         Hello {
-            protocol_min: self.protocol.0,
-            protocol_max: self.protocol.1,
             cluster: self.cluster(),
             record: self.me.clone(),
             seen: None,
             witnessed: None,
             clock: now,
-            wall: None,
+            wall: WallClock::default(),
             to,
             machine: self.member.machine.clone(),
         }
@@ -132,19 +130,11 @@ impl Membership {
     pub(super) fn check_hello(&self, hello: &Hello) -> Result<(), HelloError> {
         let record = &hello.record;
         let (name, address) = (record.member.name.clone(), record.peer.clone());
-        let theirs = (hello.protocol_min, hello.protocol_max);
         if record.id() == self.me.id() {
             return Err(if *record == self.me {
                 HelloError::Myself
             } else {
                 HelloError::MyName { name, address }
-            });
-        }
-        if theirs.0 > self.protocol.1 || theirs.1 < self.protocol.0 {
-            return Err(HelloError::Protocol {
-                name,
-                theirs,
-                ours: self.protocol,
             });
         }
         self.check_cluster(record, hello.cluster)?;

@@ -36,7 +36,6 @@ impl Membership {
         self.learn(now, hello.record.clone(), Standing::Stranger, out);
         self.refresh_fingerprint();
         self.update(id, out, |peer| {
-            peer.protocol = Some(hello.protocol_max);
             peer.set_machine(hello.machine.clone());
             // A peer with an outdated incarnation does not count as heard. It will choose a new one.
             if incarnation == peer.record().incarnation {

@@ -16,7 +16,7 @@ use annulus_ring::NodeId;
 use super::Membership;
 use crate::action::Action;
 use crate::gossip::Advertised;
-use crate::pace::{Pace, QUIET_SINCE};
+use crate::pace::Pace;
 use crate::peer::Peer;
 
 /// How long heartbeats go on after the last reason for them. It must exceed the intervals at which nodes repeat anything.
@@ -43,7 +43,7 @@ pub(super) struct Wakefulness {
 impl Membership {
     /// Whether the cluster is so large that this node may be quiet with some peers. If not, nothing else here has an effect.
     pub fn may_be_quiet(&self) -> bool {
-        self.peers.len() > self.watches.saturating_mul(2) && self.protocol.1 >= QUIET_SINCE && self.cluster.is_some()
+        self.peers.len() > self.watches.saturating_mul(2) && self.cluster.is_some()
     }
 
     /// Whether this node and a peer send each other no heartbeats. Then neither has anything new, and what each has said last still holds.
@@ -103,7 +103,7 @@ impl Membership {
     }
 
     fn can_be_quiet(&self, peer: &Peer) -> bool {
-        peer.protocol.is_some_and(|protocol| protocol >= QUIET_SINCE) && peer.cluster == self.cluster()
+        peer.cluster == self.cluster()
     }
 
     /// Decides who gets this heartbeat.

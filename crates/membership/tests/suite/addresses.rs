@@ -178,7 +178,6 @@ fn settings(name: &str, join: &[&str], expect: Option<usize>) -> Settings {
         heartbeat: HEARTBEAT,
         replicas: 3,
         partitions: Partitions::default(),
-        protocol: (1, 1),
     }
 }
 
@@ -225,7 +224,7 @@ fn a_node_without_a_cluster_enters_one_only_if_it_looks_for_it_or_has_a_place_th
     let not_sought = |result| matches!(result, Err(HelloError::NotSought { .. }));
     for (join, expect) in [(&["n3:1"][..], Some(2)), (&["n3:1"], None), (&[], Some(2))] {
         let node = new(join, expect);
-        // Protocol 9 names nobody.
+        // A call to an address of `--join` names nobody.
         assert!(
             not_sought(node.check_call(&call_of_member(None))),
             "{join:?} {expect:?}"
@@ -263,7 +262,6 @@ fn a_call_for_another_node_is_not_judged_any_further() {
     );
 }
 
-/// In protocol 9, a call says what the caller knows about the node that was at the address before.
 #[test]
 fn only_an_answer_tells_a_node_about_itself() {
     let mut node = member(&["n2"]);

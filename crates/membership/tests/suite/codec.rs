@@ -49,33 +49,32 @@ fn cluster() -> impl Strategy<Value = Option<ClusterId>> {
 }
 
 fn hello() -> impl Strategy<Value = Hello> {
-    let range = (any::<u16>(), any::<u16>());
     let disk = option::of((1u64.., any::<u64>()));
-    let wall = option::of((
+    let names = (option::of((name(), any::<bool>())), option::of(name()));
+    let parts = (
+        cluster(),
+        record(),
+        option::of(1u64..),
+        disk,
+        any::<u64>(),
         any::<(u64, u64, u16)>(),
-        (option::of((name(), any::<bool>())), option::of(name())),
-    ));
-    let parts = (range, cluster(), record(), option::of(1u64..), disk, any::<u64>(), wall);
-    parts.prop_map(|((a, b), cluster, record, seen, disk, clock, wall)| {
-        let (wall, appended) = wall.unzip();
-        let (to, machine) = appended.unzip();
-        let (protocol_min, protocol_max) = (a.min(b), a.max(b));
-        Hello {
-            protocol_min,
-            protocol_max,
+        names,
+    );
+    parts.prop_map(
+        |(cluster, record, seen, disk, clock, (wall, millis, logical), (to, machine))| Hello {
             cluster,
             record,
             seen,
             witnessed: disk.map(|(incarnation, batch)| Witnessed { incarnation, batch }),
             clock: Instant::from_nanos(clock),
-            wall: wall.map(|(wall, millis, logical)| WallClock {
+            wall: WallClock {
                 millis: wall,
                 last_stamp: Timestamp { millis, logical },
-            }),
-            to: to.flatten().map(|(name, is_in_ring)| Addressee { name, is_in_ring }),
-            machine: machine.flatten().map(|name| MachineName::parse(name.as_str()).unwrap()),
-        }
-    })
+            },
+            to: to.map(|(name, is_in_ring)| Addressee { name, is_in_ring }),
+            machine: machine.map(|name| MachineName::parse(name.as_str()).unwrap()),
+        },
+    )
 }
 
 fn formation() -> impl Strategy<Value = Formation> {
@@ -182,23 +181,7 @@ proptest! {
     fn prop_hello_round_trips(hello in hello()) {
         let bytes = encoded(|out| hello.encode(out));
         whole(&hello, &bytes, Hello::decode);
-        // Protocol 10 knows no machines.
-        let hello = Hello { machine: None, ..hello };
-        let bytes = &bytes[..encoded(|out| hello.encode(out)).len()];
-        whole(&hello, bytes, Hello::decode);
-        // Older versions do not send a wall clock.
-        let earlier = Hello { wall: None, to: None, ..hello.clone() };
-        let end = encoded(|out| earlier.encode(out)).len();
-        whole(&earlier, &bytes[..end], Hello::decode);
-        pieces(0..end, bytes, Hello::decode);
-        if hello.wall.is_some() {
-            // Protocol 9 does not say whom the hello is for.
-            let unnamed = Hello { to: None, ..hello };
-            let unnamed_end = encoded(|out| unnamed.encode(out)).len() - 1;
-            whole(&unnamed, &bytes[..unnamed_end], Hello::decode);
-            pieces(end + 1..unnamed_end, bytes, Hello::decode);
-            pieces(unnamed_end + 1..bytes.len(), bytes, Hello::decode);
-        }
+        pieces(0..bytes.len(), &bytes, Hello::decode);
     }
 
     #[test]

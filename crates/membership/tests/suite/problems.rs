@@ -38,23 +38,14 @@ fn different_bootstrap_expect_is_reported() {
 
 #[test]
 fn founders_do_not_vote_for_machines_that_the_ring_cannot_have() {
-    for (machine, protocol, says) in [
-        (
-            Some("m"),
-            11,
-            "n1 and n0 are both on machine m, but not in the same region and zone",
-        ),
-        (None, 10, "--machine needs this version on all founders: upgrade n1"),
-    ] {
-        let mut world = World::new(1, (0..2).map(|i| start(i, vec![0, 1], Some(2))).collect());
-        world.start_mut(0).machine = MachineName::parse("m").ok();
-        world.start_mut(1).machine = machine.and_then(|name| MachineName::parse(name).ok());
-        world.start_mut(1).protocol = protocol;
-        (0..2).for_each(|node| world.boot(node));
-        world.run(5 * SECOND);
-        assert!(said_by(&world, 0)[0].starts_with(says), "{:?}", world.problems);
-        assert!(!world.has_voted(0) && !world.has_voted(1));
-    }
+    let says = "n1 and n0 are both on machine m, but not in the same region and zone";
+    let mut world = World::new(1, (0..2).map(|i| start(i, vec![0, 1], Some(2))).collect());
+    world.start_mut(0).machine = MachineName::parse("m").ok();
+    world.start_mut(1).machine = MachineName::parse("m").ok();
+    (0..2).for_each(|node| world.boot(node));
+    world.run(5 * SECOND);
+    assert!(said_by(&world, 0)[0].starts_with(says), "{:?}", world.problems);
+    assert!(!world.has_voted(0) && !world.has_voted(1));
 }
 
 #[test]
@@ -165,7 +156,6 @@ fn settings(name: &str, address: &str) -> Settings {
         heartbeat: HEARTBEAT,
         replicas: 3,
         partitions: Partitions::default(),
-        protocol: (2, 4),
     }
 }
 
@@ -183,7 +173,7 @@ fn alone() -> Membership {
 }
 
 #[test]
-fn hello_is_refused_for_a_duplicate_name_or_unknown_protocol() {
+fn hello_is_refused_for_a_duplicate_name() {
     let membership = alone();
     let mut hello = call(&membership);
     assert_eq!(membership.check_call(&hello), Err(HelloError::Myself));
@@ -191,10 +181,6 @@ fn hello_is_refused_for_a_duplicate_name_or_unknown_protocol() {
     assert!(matches!(membership.check_call(&hello), Err(HelloError::MyName { .. })));
     hello.record = record("n2", "b:1", 1 << 20);
     assert_eq!(membership.check_call(&hello), Ok(()));
-    for (min, max, fits) in [(1, 1, false), (1, 2, true), (4, 9, true), (5, 9, false), (3, 3, true)] {
-        (hello.protocol_min, hello.protocol_max) = (min, max);
-        assert_eq!(membership.check_call(&hello).is_ok(), fits, "{min} to {max}");
-    }
 }
 
 #[test]

@@ -95,12 +95,3 @@ fn a_broken_link_between_quiet_nodes_is_noticed_by_both_when_it_is_used_or_visit
         });
     }
 }
-
-#[test]
-fn nodes_of_protocol_10_get_every_heartbeat() {
-    let mut world = idle(4, |node, start| start.protocol = if node < 3 { 10 } else { 11 });
-    world.run(30 * SECOND);
-    assert_eq!(world.changes, []);
-    assert!((0..3).all(|old| (0..NODES).all(|node| !world.at(node).is_quiet(world.id(old)))));
-    assert!((3..NODES).any(|node| world.at(node).quiet_peers() > 0));
-}

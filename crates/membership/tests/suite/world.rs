@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_causality::{Instant, Reader};
 use annulus_membership::{
     Action, ClusterId, Contact, Founder, Gossip, Hello, HelloError, Known, Liveness, MemberRecord, Membership, Secret,
-    Settings, Vote, WallClock, next_incarnation,
+    Settings, Vote, next_incarnation,
 };
 use annulus_ring::{Capacity, MachineName, Member, NodeId, NodeName, Partitions};
 use rand::rngs::StdRng;
@@ -49,7 +49,6 @@ pub(crate) struct Start {
     pub(crate) replicas: u8,
     pub(crate) partitions: u32,
     pub(crate) machine: Option<MachineName>,
-    pub(crate) protocol: u16,
     pub(crate) watches: usize,
 }
 
@@ -214,7 +213,6 @@ impl World {
             watches: start.watches,
             replicas: start.replicas,
             partitions: Partitions::new(start.partitions).unwrap(),
-            protocol: (1, start.protocol),
         };
         *process = Some(Process {
             number: self.number,
@@ -662,7 +660,6 @@ pub(crate) fn start(node: usize, join: Vec<usize>, expect: Option<usize>) -> Sta
         replicas: 3,
         partitions: 64,
         machine: None,
-        protocol: 11,
         watches: 4,
     }
 }
@@ -678,9 +675,8 @@ fn local(process: &Process, now: Instant) -> Instant {
 }
 
 fn over_the_wire(hello: &Hello) -> Hello {
-    let wall = Some(WallClock::default());
     let mut bytes = Vec::new();
-    Hello { wall, ..hello.clone() }.encode(&mut bytes);
+    hello.encode(&mut bytes);
     Hello::decode(&mut Reader::new(bytes.into())).unwrap()
 }
 

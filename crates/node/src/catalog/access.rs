@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulus_coordinator::{Access, AccountName, AccountView, Revocation, Serial};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{ACCESS_SINCE, AccessRecord, Account, AccountRecord, Message};
+use annulus_protocol::{AccessRecord, Account, AccountRecord, Message};
 use annulus_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,7 +33,7 @@ impl Record for AccessRecord {
         request,
         record: Box::new(record),
     };
-    const SINCE: Option<u16> = Some(ACCESS_SINCE);
+    const CONCERNS_ALL_NODES: bool = true;
 
     fn name(&self) -> AccessName {
         match self {

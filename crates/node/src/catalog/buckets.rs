@@ -1,8 +1,6 @@
 //! Bucket declarations. For each bucket, the latest declaration applies, among those that know its latest [placement](BucketRecord::placed).
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader, put_bytes, put_u8, put_varint};
+use annulus_causality::{ConflictPolicy, DecodeError, Reader, put_bytes, put_varint};
 use annulus_coordinator::{BucketConfig, Durability, Failure, Level, Mode};
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::{Bucket, NodeId, Placement};
@@ -10,7 +8,7 @@ use annulus_ring::{Bucket, NodeId, Placement};
 use crate::catalog::{Catalog, Kind, Record, Table};
 use crate::cluster::Cluster;
 use crate::outbox::Outbox;
-use crate::stored::{Decode, Lookup, Named, OpenError, encoded_all, read_all};
+use crate::stored::Decode;
 
 /// Maximum number of declared buckets in a cluster. Every node keeps all declarations in memory, and sends all of them to a node that
 /// lacks some.
@@ -18,14 +16,6 @@ const MAX_BUCKETS: usize = 4096;
 /// Maximum number of bucket names that a cluster remembers. Dropped buckets count, because their records are never deleted. Otherwise a
 /// node that was away, or was restored from a backup, would bring the old declaration back.
 const MAX_NAMES: usize = 65_536;
-/// The eras of the declarations are stored apart, so that a node can go back to protocol 10.
-const ERAS: &str = "eras";
-/// So is [`BucketRecord::placed`].
-const PLACED: &str = "placed";
-/// And [`BucketRecord::authored`], with the version that it belongs to.
-const AUTHORED: &str = "authored";
-/// The names of the buckets with [`BucketRecord::lacks_keys`].
-const LACKING: &str = "lacking-keys";
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
@@ -73,36 +63,10 @@ impl Record for BucketRecord {
         self.rank() > declared.rank()
     }
 
-    fn store(table: &Table<Self>) -> Vec<Named> {
-        let eras = encoded_all(table.iter(), encode_eras);
-        let placed = encoded_all(table.iter().filter(|record| record.placed > 0), encode_placed);
-        let authored = encoded_all(table.iter(), encode_authored);
-        let lacking = encoded_all(table.iter().filter(|record| record.lacks_keys), encode_name);
-        vec![
-            (Self::STORED_AS, table.encoded()),
-            (ERAS, eras),
-            (PLACED, placed),
-            (AUTHORED, authored),
-            (LACKING, lacking),
-        ]
-    }
-
-    fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
-        let mut eras: BTreeMap<Bucket, Vec<Era>> = BTreeMap::new();
-        for (bucket, era) in read_all(get, ERAS, decode_era)? {
-            eras.entry(bucket).or_default().push(era);
-        }
-        let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_placed)?.into_iter().collect();
-        let authored: BTreeMap<(Bucket, u64), u64> = read_all(get, AUTHORED, decode_authored)?.into_iter().collect();
-        let lacking: BTreeSet<Bucket> = read_all(get, LACKING, decode_bucket)?.into_iter().collect();
-        let mut records = read_all(get, Self::STORED_AS, Self::DECODE)?;
-        for record in &mut records {
-            record.eras = eras.remove(&record.bucket).unwrap_or_default();
-            record.placed = placed.get(&record.bucket).copied().unwrap_or_default();
-            record.authored = authored.get(&(record.bucket.clone(), record.version)).copied();
-            record.lacks_keys = lacking.contains(&record.bucket);
-        }
-        Ok(records)
+    fn identify(&self, out: &mut Vec<u8>) {
+        put_bytes(out, self.bucket.as_str().as_bytes());
+        put_varint(out, self.version);
+        put_varint(out, self.by.0);
     }
 }
 
@@ -142,52 +106,8 @@ impl Table<BucketRecord> {
     }
 }
 
-fn encode_name(record: &BucketRecord, out: &mut Vec<u8>) {
-    put_bytes(out, record.bucket.as_str().as_bytes());
-}
-
-fn encode_placed(record: &BucketRecord, out: &mut Vec<u8>) {
-    encode_name(record, out);
-    put_varint(out, record.placed);
-}
-
-fn decode_placed(reader: &mut Reader) -> Result<(Bucket, u64), DecodeError> {
-    Ok((decode_bucket(reader)?, reader.varint("version")?))
-}
-
-fn encode_authored(record: &BucketRecord, out: &mut Vec<u8>) {
-    if let Some(authored) = record.authored {
-        encode_name(record, out);
-        put_varint(out, record.version);
-        put_varint(out, authored);
-    }
-}
-
-fn decode_authored(reader: &mut Reader) -> Result<((Bucket, u64), u64), DecodeError> {
-    let declaration = (decode_bucket(reader)?, reader.varint("version")?);
-    Ok((declaration, reader.varint("version")?))
-}
-
 pub(super) fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
     Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))
-}
-
-fn encode_eras(record: &BucketRecord, out: &mut Vec<u8>) {
-    for era in &record.eras {
-        encode_name(record, out);
-        put_u8(out, u8::from(era.policy == ConflictPolicy::LastWriteWins));
-        put_varint(out, era.until_ms);
-    }
-}
-
-fn decode_era(reader: &mut Reader) -> Result<(Bucket, Era), DecodeError> {
-    let bucket = decode_bucket(reader)?;
-    let policy = match reader.u8("policy")? {
-        0 => ConflictPolicy::Siblings,
-        _ => ConflictPolicy::LastWriteWins,
-    };
-    let until_ms = reader.varint("time")?;
-    Ok((bucket, Era { policy, until_ms }))
 }
 
 impl Catalog {

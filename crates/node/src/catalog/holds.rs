@@ -40,8 +40,6 @@ pub(crate) struct Holds {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hold {
     pub(crate) rank: Rank,
-    /// False for a declarer of protocol 10, which names no rank. `rank` is then the least possible one.
-    pub(crate) is_ranked: bool,
     /// The bucket's placement when the hold began.
     placement: Placement,
     /// `None` if it began before this node started.
@@ -101,7 +99,6 @@ fn decode(reader: &mut Reader) -> Result<(Bucket, Hold), DecodeError> {
         bucket,
         Hold {
             rank,
-            is_ranked: true,
             placement,
             since: None,
         },
@@ -110,46 +107,25 @@ fn decode(reader: &mut Reader) -> Result<(Bucket, Hold), DecodeError> {
 
 impl Catalog {
     /// Promises to store nothing more in this bucket until it is declared. The promise counts once the batch is durable.
-    pub(crate) fn hold_writes(
-        &mut self,
-        cluster: &Cluster,
-        records: &mut impl Records,
-        bucket: Bucket,
-        by: NodeId,
-        rank: Option<Rank>,
-    ) {
-        let least = Rank {
-            placed: self.buckets().get(&bucket).map_or(0, |known| known.rank().placed),
-            version: self.declared_version(&bucket) + 1,
-            by,
-        };
+    pub(crate) fn hold_writes(&mut self, cluster: &Cluster, records: &mut impl Records, bucket: Bucket, rank: Rank) {
         let hold = Hold {
-            rank: rank.unwrap_or(least),
-            is_ranked: rank.is_some(),
+            rank,
             placement: self.bucket_config(cluster, &bucket).placement.declared(),
             since: Some(cluster.now()),
         };
         let holds = self.holds.all.entry(bucket).or_default();
-        if !holds.iter().any(|known| Some(known.rank) == rank) {
+        if !holds.iter().any(|known| known.rank == rank) {
             holds.push(hold);
             self.store_holds(cluster, records);
         }
     }
 
-    /// A declaration will never be stored. Without a rank, that holds for all those of the node `from`.
-    pub(crate) fn release_writes(
-        &mut self,
-        records: &mut impl Records,
-        bucket: &Bucket,
-        from: NodeId,
-        rank: Option<Rank>,
-    ) {
+    /// A declaration will never be stored.
+    pub(crate) fn release_writes(&mut self, records: &mut impl Records, bucket: &Bucket, rank: Rank) {
         let (known, holds) = (self.buckets.get(bucket), &mut self.holds);
-        let is_released = |hold: &Hold| rank.map_or(!hold.is_ranked && hold.rank.by == from, |rank| hold.rank == rank);
         if let Some(all) = holds.all.get_mut(bucket) {
-            all.retain(|hold| !(is_released(hold) && hold.is_pending(known)));
+            all.retain(|hold| !(hold.rank == rank && hold.is_pending(known)));
         }
-        let Some(rank) = rank else { return };
         holds.released.push_back(rank);
         holds.released.drain(..holds.released.len().saturating_sub(RELEASES));
         records.put(RELEASED, &encoded_all(holds.released.iter(), encode_rank));

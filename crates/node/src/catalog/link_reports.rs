@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_causality::{DecodeError, Instant, Reader, put_bytes};
 use annulus_coordinator::LinkName;
-use annulus_protocol::{ClusterProgress, LINKS_SINCE, LinkProgress, LinkRecord};
+use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::Bucket;
 
 use crate::catalog::Table;
@@ -21,9 +21,7 @@ const MAX_WITNESSES: usize = 64;
 /// The reports of all parts are stored together. The more there are, the less often that happens.
 const DELAY_PER_PART: Duration = Duration::from_millis(10);
 
-// The progress of links for one bucket is stored twice, like the links.
-const PROGRESS_11: &str = "link-progress-11";
-const PROGRESS: &str = "link-progress";
+pub(super) const PROGRESS: &str = "link-progress";
 const PARTS: &str = "link-parts";
 const CLUSTERS: &str = "link-clusters";
 
@@ -63,7 +61,7 @@ impl Checkpoint {
 impl LinkReports {
     pub(super) fn load(get: Lookup<'_>) -> Result<LinkReports, OpenError> {
         let mut loaded = LinkReports::default();
-        for name in [PROGRESS_11, PROGRESS, PARTS] {
+        for name in [PROGRESS, PARTS] {
             loaded.merge(read_all(get, name, LinkProgress::decode)?, Instant::ZERO);
         }
         Ok(LinkReports {
@@ -142,13 +140,7 @@ impl LinkReports {
             [&mut self.singles, &mut self.parts, &mut self.clusters].map(|kind| kind.take_if_due(now));
         let of_kind = |is_part| self.of_buckets().filter(move |report| report.is_part == is_part);
         let mut due = Vec::new();
-        if singles {
-            let first = encoded_all(of_kind(false), |report, out| report.encode_as(LINKS_SINCE, out));
-            due.extend([
-                (PROGRESS_11, encoded_all(of_kind(false), LinkProgress::encode)),
-                (PROGRESS, first),
-            ]);
-        }
+        due.extend(singles.then(|| (PROGRESS, encoded_all(of_kind(false), LinkProgress::encode))));
         due.extend(parts.then(|| (PARTS, encoded_all(of_kind(true), LinkProgress::encode))));
         due.extend(clusters.then(|| (CLUSTERS, encoded_all(self.of_clusters(), encode_named))));
         due

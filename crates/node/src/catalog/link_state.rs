@@ -33,7 +33,7 @@ impl Catalog {
             current.and_then(|progress| progress.error.as_ref()),
             progress.and_then(|progress| progress.checks.difference.as_ref()),
         ];
-        let is_copying = current.is_none_or(|progress| self.is_copying(cluster, link, progress));
+        let is_copying = current.is_none_or(|progress| self.is_copying(link, progress));
         state_of(cluster, reported, errors.into_iter().flatten().next(), is_copying)
     }
 
@@ -54,10 +54,9 @@ impl Catalog {
     }
 
     /// Also true if the bucket must equal its source, and no check has shown that since the link was declared.
-    pub(crate) fn is_copying(&self, cluster: &Cluster, link: &BucketLink, progress: &LinkProgress) -> bool {
+    pub(crate) fn is_copying(&self, link: &BucketLink, progress: &LinkProgress) -> bool {
         let due = self.equal_as(link, progress);
-        progress.is_copying
-            || (due.is_some() && due != progress.checks.basis.equal_as && cluster.all_nodes_support_checks())
+        progress.is_copying || (due.is_some() && due != progress.checks.basis.equal_as)
     }
 
     /// The version since which the bucket must equal the link's source: that of the link's declaration, or of the last removal of another link.

@@ -155,11 +155,6 @@ impl KnownLinks {
         self.records.names() > 0
     }
 
-    /// Whether this node knows something of links that nodes of protocol 10 cannot read.
-    pub(crate) fn has_had_any_for_all(&self) -> bool {
-        !self.for_all.is_empty() || self.reports.of_clusters().next().is_some()
-    }
-
     pub(crate) fn link(&self, name: &LinkName) -> Option<(&LinkRecord, &Link)> {
         let record = self.records.get(name)?;
         Some((record, record.link.as_ref()?))

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::names::cluster_prefix;
 pub(crate) use self::names::{consumer_name, consumer_prefix, is_part_consumer, part_consumer_name};
-use crate::catalog::{BucketLink, Catalog};
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 
 impl Catalog {
@@ -54,12 +54,6 @@ impl Catalog {
                 }
             })
             .max()
-    }
-
-    /// Whether the source of a link, in `cluster`, has a consumer here, for a link in the other direction.
-    pub(crate) fn is_followed_by(&self, link: &BucketLink, cluster: &str) -> bool {
-        let prefix = consumer_prefix(cluster, &link.source_bucket);
-        self.followers(&link.bucket).any(|(name, _)| name.starts_with(&prefix))
     }
 
     /// With another placement, the bucket is another origin. It could not tell a follower any more that the keys of the former one were deleted.

@@ -86,9 +86,8 @@ impl Catalog {
     }
 
     fn bucket_divergence(&self, cluster: &Cluster, link: &BucketLink) -> Divergence {
-        let is_in_order = |progress: &&LinkProgress| {
-            progress.checks.difference.is_none() && !self.is_copying(cluster, link, progress)
-        };
+        let is_in_order =
+            |progress: &&LinkProgress| progress.checks.difference.is_none() && !self.is_copying(link, progress);
         let in_order = self.links().progress_of(link).filter(is_in_order);
         let found = in_order.map_or(Divergence::Possible, |progress| self.unchecked(link, progress));
         self.divergence(cluster, link, found)

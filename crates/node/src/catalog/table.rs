@@ -8,7 +8,7 @@ use annulus_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::{Catalog, Kind};
-use crate::stored::{Decode, Lookup, Named, OpenError, encoded, encoded_all, read_all};
+use crate::stored::{Decode, Lookup, OpenError, encoded, encoded_all, read_all};
 
 /// What one name stands for, or that the name was removed. Removals are stored too, because they replace earlier records.
 pub(crate) trait Record: Clone {
@@ -18,15 +18,14 @@ pub(crate) trait Record: Clone {
     const TABLE: fn(&mut Catalog) -> &mut Table<Self>;
     /// The name under which the table is stored.
     const STORED_AS: &'static str;
-    /// Fingerprints use this encoding, so it must be the same in all versions.
     const ENCODE: fn(&Self, &mut Vec<u8>);
     const DECODE: Decode<Self>;
     /// Brings records to a peer.
     const MESSAGE: fn(Vec<Self>) -> Message;
     /// Asks a peer to store a record, and to confirm that under a request's number.
     const DECLARE: fn(u64, Self) -> Message;
-    /// The first protocol version with these messages. `None` if all versions have them.
-    const SINCE: Option<u16> = None;
+    /// Whether a change also waits for the nodes outside the ring.
+    const CONCERNS_ALL_NODES: bool = false;
 
     fn name(&self) -> Self::Name;
 
@@ -51,17 +50,15 @@ pub(crate) trait Record: Clone {
         false
     }
 
+    /// Appends what tells this record from all others. It must be the same for two records that [`Record::join`] takes for one. Otherwise
+    /// nodes would send each other their tables for ever.
+    fn identify(&self, out: &mut Vec<u8>) {
+        Self::ENCODE(self, out);
+    }
+
     fn fingerprint(table: &Table<Self>) -> u64 {
-        let hash = |record| xxh3_64(&encoded(|out| Self::ENCODE(record, out)));
+        let hash = |record: &Self| xxh3_64(&encoded(|out| record.identify(out)));
         table.iter().map(hash).fold(0, u64::wrapping_add)
-    }
-
-    fn store(table: &Table<Self>) -> Vec<Named> {
-        vec![(Self::STORED_AS, table.encoded())]
-    }
-
-    fn load(get: Lookup<'_>) -> Result<Vec<Self>, OpenError> {
-        read_all(get, Self::STORED_AS, Self::DECODE)
     }
 }
 
@@ -96,7 +93,7 @@ impl<R: Record> Default for Table<R> {
 impl<R: Record> Table<R> {
     pub(super) fn load(get: Lookup<'_>) -> Result<Table<R>, OpenError> {
         let mut table = Table::default();
-        table.merge(R::load(get)?);
+        table.merge(read_all(get, R::STORED_AS, R::DECODE)?);
         Ok(table)
     }
 

@@ -49,8 +49,8 @@ pub(crate) struct EpochConfirmation {
 pub(crate) struct HeardEpoch {
     /// 0 if the peer has no ring.
     pub(crate) epoch: u64,
-    /// Whether it is confirmed there. Peers of protocol 9 do not say, and do not need it.
-    pub(crate) is_confirmed: Option<bool>,
+    /// Whether it is confirmed there.
+    pub(crate) is_confirmed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Cluster {
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
         let has_waited = (count == lasting.len() && self.all_outsiders_agree(topology)) || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
-        if agreeing.iter().any(|heard| heard.is_confirmed == Some(true)) {
+        if agreeing.iter().any(|heard| heard.is_confirmed) {
             return Some(ConfirmedBy::Member);
         }
         let is_enough = is_majority || self.is_confirmed_by_region(&lasting);
@@ -142,7 +142,7 @@ impl Cluster {
         if peer == self.me {
             !self.is_epoch_confirmed()
         } else {
-            heard.is_some_and(|heard| heard.is_confirmed == Some(false))
+            heard.is_some_and(|heard| !heard.is_confirmed)
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::Instant;
 use annulus_membership::Timing;
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{CHECKS_SINCE, Message};
+use annulus_protocol::Message;
 use annulus_ring::{NodeId, Topology, follows_recovery};
 
 use crate::cluster::Cluster;
@@ -82,7 +82,7 @@ impl Cluster {
                 gossip,
                 is_epoch_confirmed,
                 ..
-            } => (gossip.advertised, *is_epoch_confirmed == Some(true)),
+            } => (gossip.advertised, *is_epoch_confirmed),
             Message::Topology(_) => return true,
             Message::Buckets(_) | Message::Consumers(_) | Message::Access(_) | Message::Links(_) => {
                 return self.may_take_records(from);
@@ -94,8 +94,6 @@ impl Cluster {
         if theirs.epoch == 0 || theirs.topology_fingerprint == self.topology_fingerprint() {
             self.forks.forget(from);
         }
-        // Protocol 10 accepts confirmation from the other side, so its flag proves nothing.
-        let is_confirmed = is_confirmed && self.speaks(from, CHECKS_SINCE);
         if let Some(peer) = self.forks.peers.get_mut(&from) {
             (peer.heard, peer.is_confirmed) = (self.now.monotonic, is_confirmed);
         }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_protocol::{CHECKS_SINCE, Message};
+use annulus_protocol::Message;
 use annulus_ring::{NodeId, Topology, generation_of};
 
 use crate::cluster::{Cluster, records};
@@ -70,8 +70,7 @@ impl Cluster {
             self.generations.earlier.remove(&from);
         }
         let is_kept_out = self.keeps_out(from);
-        // An earlier version would take the ring, and delete its data.
-        if is_kept_out && self.speaks(from, CHECKS_SINCE) {
+        if is_kept_out {
             self.send_topology(outbox, from);
         }
         !is_kept_out

@@ -102,6 +102,11 @@ impl Cluster {
         nodes.filter(|node| self.is_reachable(*node))
     }
 
+    /// The [reachable nodes](Cluster::reachable_nodes) without this one.
+    pub(crate) fn reachable_others(&self) -> BTreeSet<NodeId> {
+        self.reachable_nodes().filter(|node| *node != self.me).collect()
+    }
+
     /// What a peer has advertised last. `None` if it cannot be reached, or has not stored this node's epoch.
     pub(crate) fn advertised_now(&self, peer: NodeId) -> Option<Advertised> {
         let advertised = self

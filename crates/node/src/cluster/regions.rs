@@ -178,7 +178,7 @@ impl Cluster {
             return;
         }
         let here = self.region_of(self.me);
-        let peers = self.reachable_peers().into_iter().filter(|peer| self.speaks(*peer, 10));
+        let peers = self.reachable_peers().into_iter();
         let others: Vec<NodeId> = peers.filter(|peer| self.region_of(*peer) != here).collect();
         let is_known = |peer: NodeId| self.is_quiet(peer) && self.round_trips.to(peer).is_some();
         for peer in others.iter().filter(|peer| !is_known(**peer)) {

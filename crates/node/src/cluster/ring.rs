@@ -170,6 +170,11 @@ impl Cluster {
         holders
     }
 
+    pub(crate) fn reaches_majority_of_voters(&self) -> bool {
+        let voters = self.voters();
+        voters.iter().filter(|voter| self.is_reachable(**voter)).count() > voters.len() / 2
+    }
+
     /// The nodes that decide the next topology.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
         self.topology().map(Topology::voters).unwrap_or_default()

@@ -150,16 +150,14 @@ impl Cluster {
                 Ok(decoded) if decoded.epoch() >= epoch => {
                     // Even if it is refused, its proposer may decide it alone.
                     self.note_rival(records, epoch, &topology);
-                    // A loss that was accepted before may have been decided. If too many voters are old, nothing else can follow it.
-                    let must_repeat = self.accepted_topology() == Some(&topology) && self.lacks_upgraded_majority();
-                    if !must_repeat && self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
+                    if self.given_up_by(&decoded).iter().any(|node| self.may_be_alive(*node)) {
                         return None;
                     }
                     self.votes.vote.accept(ballot, topology)
                 }
                 _ => {
                     let text = format!(
-                        "{} proposed an invalid change of the ring, which was ignored. It may run another version.",
+                        "{} proposed an invalid change of the ring, which was ignored. ",
                         self.name_of(from)
                     );
                     outbox.warn_once("proposal", text);

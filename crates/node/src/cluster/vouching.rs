@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{CHECKS_SINCE, Vouching};
+use annulus_protocol::Vouching;
 use annulus_ring::{NodeId, Topology};
 
 use crate::cluster::{Cluster, records};
@@ -78,15 +78,6 @@ impl Cluster {
         self.vouches.safe_peers.extend(said.is_safe.then_some(peer));
     }
 
-    /// Earlier versions cannot say that they serve. Without a member that vouches for them, an upgrade would make them skip, and their own backups
-    /// would then be too far behind for the earlier program.
-    pub(crate) fn witness_earlier_version(&mut self, peer: NodeId, is_epoch_confirmed: bool) {
-        let is_earlier = (self.membership.protocol_of(peer)).is_some_and(|spoken| spoken < CHECKS_SINCE);
-        if is_earlier && is_epoch_confirmed {
-            self.vouches.safe_peers.insert(peer);
-        }
-    }
-
     /// The node has founded its cluster.
     pub(crate) fn trust_incarnation(&mut self) {
         self.vouches.trust = Trust::Vouched;
@@ -142,12 +133,10 @@ impl Cluster {
         self.now.monotonic < self.started + LATER_MEMBERS_CALL
     }
 
-    /// Whether the ring is still in the generation of the backup. Earlier versions know no generations.
+    /// Whether the ring is still in the generation of the backup.
     fn needs_next_generation(&self, ring: &Topology) -> bool {
-        let (members, generation) = (ring.members(), ring.generation());
-        self.vouches.restore == Some(Restore { generation })
-            && members.contains(&self.me)
-            && (members.iter()).all(|member| *member == self.me || self.speaks(*member, CHECKS_SINCE))
+        let generation = ring.generation();
+        self.vouches.restore == Some(Restore { generation }) && ring.members().contains(&self.me)
     }
 
     /// What a restored node proposes once all members have the same ring.
@@ -196,18 +185,8 @@ impl Cluster {
             return false;
         }
         self.vouches.trust = Trust::Unvouched;
+        let has_asked_all = self.is_epoch_confirmed() && self.members_if_all_reachable().is_some();
         // After a restore, all members are not enough: the ring of the old copy may lack some.
-        (was_restored || !self.knows_closed_incarnations(is_followed())) && !planted(Mutant::IncarnationReused)
-    }
-
-    /// Whether everybody who may know a later incarnation of this node has answered.
-    fn knows_closed_incarnations(&self, is_followed: bool) -> bool {
-        let has_asked_all = self.members_if_all_reachable().is_some() && !is_followed;
-        // Earlier versions cannot vouch. They rely on a confirmed epoch.
-        let is_upgrading = self
-            .reachable_peers()
-            .iter()
-            .any(|peer| !self.speaks(*peer, CHECKS_SINCE));
-        self.is_epoch_confirmed() && (has_asked_all || is_upgrading)
+        (was_restored || !has_asked_all || is_followed()) && !planted(Mutant::IncarnationReused)
     }
 }

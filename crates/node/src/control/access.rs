@@ -87,7 +87,6 @@ fn put_account(
     if !holds {
         return Err(Failure::ConditionFailed { etag, region: None });
     }
-    check_all_know_accounts(control.cluster)?;
     control.cluster.check_majority_is_reachable()?;
     let known = control.catalog.access().account(&name).cloned();
     let edit = edit_of(control, known.as_ref());
@@ -170,15 +169,6 @@ fn edit_of(control: &mut Control<'_>, known: Option<&AccountRecord>) -> Edit {
             .version_after(control.cluster, known.map_or(0, latest_edit)),
         random: control.rng.random(),
     }
-}
-
-/// Only for what grants rights. Nothing may prevent the end of a token.
-fn check_all_know_accounts(cluster: &Cluster) -> Result<(), Failure> {
-    if cluster.has_older_peers() {
-        let reason = "accounts need this version on all nodes; upgrade the others first".to_owned();
-        return Err(Failure::NotReady { reason });
-    }
-    Ok(())
 }
 
 /// The reply after these nodes have stored the change.

@@ -12,9 +12,6 @@ use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::requester::Requester;
 
 pub(crate) fn on_backup_request(control: &mut Control<'_>, requester: Requester, request: BackupRequest) {
-    if let Err(failure) = control.cluster.check_all_know_backups() {
-        return control.reply(requester, Err(failure));
-    }
     match request {
         BackupRequest::Survey => list_buckets(control, requester, Purpose::Backup),
         BackupRequest::Page(bucket, since) => {

@@ -80,11 +80,7 @@ pub(super) fn declare_bucket(
     };
     declaring.keep_levels(&current, &mut config);
     // `siblings` and `lww` store the same (ADR 6). But a declaration that forgets `conflicts` must not change what readers get.
-    // A node of protocol 10 would show the values that an expired winner hides.
-    let fits_keys = spec.conflicts.is_some()
-        && control.cluster.all_nodes_surely_support_checks()
-        && !config.conflicts.is_typed()
-        && !current.conflicts.is_typed();
+    let fits_keys = spec.conflicts.is_some() && !config.conflicts.is_typed() && !current.conflicts.is_typed();
     let check = if declaring.way != Way::Moves {
         Some(Level::All)
     } else if config.conflicts != current.conflicts && !fits_keys {
@@ -161,8 +157,7 @@ fn start_declare(
             now,
             config.as_ref().map(|config| config.conflicts),
         ),
-        // Nodes of protocol 10 would not pass it on.
-        placed: if gets_other_placement && control.cluster.has_groups() {
+        placed: if gets_other_placement {
             version
         } else {
             known.map_or(0, |known| known.placed)
@@ -312,9 +307,6 @@ fn on_empty(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
 
 /// Asks all nodes to hold back the bucket's writes. Then its keys are looked for again.
 fn ask_to_hold_writes(control: &mut Control<'_>, mut task: Box<Task<EmptyCheck>>) {
-    if let Err(failure) = control.cluster.check_all_keep_holds() {
-        return refuse_declaration(control, *task, failure);
-    }
     let (request, work) = (task.id, &mut task.work);
     (work.is_held, work.owners) = (true, Level::All);
     work.waiting = ask_to_hold(control, request, &work.record);
@@ -457,16 +449,12 @@ fn why_keys_prevent(control: &Control<'_>, check: &EmptyCheck) -> &'static str {
              what they name; for the other kind, declare another bucket, and copy the keys with `annulus bucket copy`"
         }
         Some(_) if keeps_number => {
-            "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it and all nodes are known to be upgraded; a \
+            "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it ; a \
              declaration without `conflicts` means `siblings`; PATCH and `annulus bucket set` change only what they name"
         }
         Some(_) if present.is_strong() && !present.is_definable() => {
             "this strong bucket shares its groups with others, because too many had their own when it was declared, so `n` and `regions` can change only while it is empty; declare another \
              bucket, and copy the keys with `annulus bucket copy`"
-        }
-        Some(_) if !control.cluster.all_nodes_know_moves() => {
-            "a bucket that has keys gets another `n`, or gets or gives up `regions`, only when all nodes run this version; upgrade the others first; \
-             a declaration without `n` means the cluster's number"
         }
         Some(_) if present.is_strong() && shares_placement => {
             "it is strong, and shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"

@@ -78,18 +78,12 @@ pub(super) fn declared_config(
         );
     }
     let conflicts = spec.conflicts.unwrap_or(defaults.conflicts);
-    if spec.ttl.is_some() {
-        match conflicts {
-            ConflictPolicy::Set | ConflictPolicy::Map => {
-                let why = "sets and maps cannot expire, because their parts would expire one by one; omit it";
-                return invalid("ttl", why.into());
-            }
-            ConflictPolicy::Counter => cluster.check_counters_can_expire()?,
-            ConflictPolicy::Siblings | ConflictPolicy::LastWriteWins => {}
-        }
+    if spec.ttl.is_some() && matches!(conflicts, ConflictPolicy::Set | ConflictPolicy::Map) {
+        let why = "sets and maps cannot expire, because their parts would expire one by one; omit it";
+        return invalid("ttl", why.into());
     }
     if spec.consistency == Some(Consistency::Strong) {
-        return strong_config(cluster, spec, placement);
+        return strong_config(spec, placement);
     }
     Ok(BucketConfig {
         placement: placement.declared(),
@@ -104,7 +98,7 @@ pub(super) fn declared_config(
 }
 
 /// A strong bucket has no quorums and no siblings. Its configuration has the values that come closest.
-fn strong_config(cluster: &Cluster, spec: &BucketSpec, placement: Placement) -> Result<BucketConfig, Failure> {
+fn strong_config(spec: &BucketSpec, placement: Placement) -> Result<BucketConfig, Failure> {
     let BucketSpec {
         r, w, mode, durability, ..
     } = *spec;
@@ -131,7 +125,6 @@ fn strong_config(cluster: &Cluster, spec: &BucketSpec, placement: Placement) -> 
             "a strong bucket has no conflicts, and holds values or counters; leave it out, or use `counter`",
         );
     }
-    cluster.check_all_know_groups()?;
     Ok(BucketConfig {
         placement: placement.strong(),
         r: Level::Quorum,

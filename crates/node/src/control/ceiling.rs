@@ -61,7 +61,7 @@ fn highest_number(message: &Message) -> u64 {
         Message::Access(records) => highest_version(records),
         Message::Links(records) => highest_version(records),
         Message::Declare { record, .. } => Some(record.version),
-        Message::Hold { rank: Some(rank), .. } | Message::StillHeld { rank, .. } => Some(rank.version.max(rank.placed)),
+        Message::Hold { rank, .. } | Message::StillHeld { rank, .. } => Some(rank.version.max(rank.placed)),
         Message::DeclareConsumer { record, .. } => Some(record.version),
         Message::DeclareAccess { record, .. } => Some(record.version().0),
         Message::DeclareLink { record, .. } => Some(record.version),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_protocol::{BucketRecord, Message, RANKS_SINCE, Rank};
+use annulus_protocol::{BucketRecord, Message, Rank};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::catalog::{Hold, Record};
@@ -17,8 +17,6 @@ use crate::data::store::durable::Completion;
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 
-/// The first protocol with holds.
-const HOLDS_SINCE: u16 = 10;
 /// A node that has held back writes for this long asks the others what has become of the declaration.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
@@ -47,11 +45,11 @@ impl Behaviour for Task<Renewal> {
 
 /// Returns the peers that will answer with [`Message::Declared`].
 pub(super) fn ask_to_hold(control: &mut Control<'_>, request: TaskId, record: &BucketRecord) -> BTreeSet<NodeId> {
-    let (cluster, rank) = (&*control.cluster, Some(record.rank()));
+    let (cluster, rank) = (&*control.cluster, record.rank());
     control
         .catalog
-        .hold_writes(cluster, control.store, record.bucket.clone(), cluster.me(), rank);
-    let peers = cluster.peers_that_speak(HOLDS_SINCE);
+        .hold_writes(cluster, control.store, record.bucket.clone(), rank);
+    let peers = cluster.reachable_others();
     for &peer in &peers {
         control.outbox.send(
             peer,
@@ -67,16 +65,9 @@ pub(super) fn ask_to_hold(control: &mut Control<'_>, request: TaskId, record: &B
 
 /// This record will never be stored.
 pub(super) fn release(control: &mut Control<'_>, record: &BucketRecord) {
-    let (cluster, bucket, rank) = (&*control.cluster, &record.bucket, Some(record.rank()));
-    control
-        .catalog
-        .release_writes(control.store, bucket, cluster.me(), rank);
-    // Without ranks, a peer would release the writes for all declarations of this node.
-    let has_another = control
-        .catalog
-        .pending_holds(bucket)
-        .any(|hold| hold.rank.by == cluster.me());
-    for peer in cluster.peers_that_speak(if has_another { RANKS_SINCE } else { HOLDS_SINCE }) {
+    let (bucket, rank) = (&record.bucket, record.rank());
+    control.catalog.release_writes(control.store, bucket, rank);
+    for peer in control.cluster.reachable_others() {
         control.outbox.send(
             peer,
             Message::Release {
@@ -87,12 +78,12 @@ pub(super) fn release(control: &mut Control<'_>, record: &BucketRecord) {
     }
 }
 
-pub(crate) fn on_hold(control: &mut Control<'_>, peer: NodeId, request: u64, bucket: Bucket, rank: Option<Rank>) {
+pub(crate) fn on_hold(control: &mut Control<'_>, peer: NodeId, request: u64, bucket: Bucket, rank: Rank) {
     // If the peer has missed a declaration, it must begin again.
     control.catalog.send_declaration(control.outbox, peer, &bucket);
     control
         .catalog
-        .hold_writes(control.cluster, control.store, bucket, peer, rank);
+        .hold_writes(control.cluster, control.store, bucket, rank);
     control.store.after_sync(Completion::PeerDeclare { peer, request });
 }
 
@@ -105,18 +96,12 @@ pub(crate) fn on_still_held(control: &mut Control<'_>, peer: NodeId, bucket: Buc
     {
         control.catalog.send_declaration(control.outbox, peer, &bucket);
     } else if control.catalog.was_released(rank) {
-        control.outbox.send(
-            peer,
-            Message::Release {
-                bucket,
-                rank: Some(rank),
-            },
-        );
+        control.outbox.send(peer, Message::Release { bucket, rank });
     } else {
         // This node may have lost its disk since it was asked, or have joined later.
         control
             .catalog
-            .hold_writes(control.cluster, control.store, bucket, peer, Some(rank));
+            .hold_writes(control.cluster, control.store, bucket, rank);
     }
 }
 
@@ -125,11 +110,8 @@ pub(crate) fn follow_up_holds(control: &mut Control<'_>) {
     for bucket in control.catalog.held_buckets().cloned().collect::<Vec<_>>() {
         let cluster = &*control.cluster;
         let holds: Vec<Hold> = control.catalog.pending_holds(&bucket).copied().collect();
-        for hold in holds
-            .iter()
-            .filter(|hold| hold.is_ranked && hold.age(cluster) > ASK_AFTER)
-        {
-            for peer in cluster.peers_that_speak(RANKS_SINCE) {
+        for hold in holds.iter().filter(|hold| hold.age(cluster) > ASK_AFTER) {
+            for peer in cluster.reachable_others() {
                 control.outbox.send(
                     peer,
                     Message::StillHeld {

@@ -16,11 +16,8 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Failure, Omit};
-use annulus_protocol::{
-    Asks, Finding, HISTORY_SINCE, INSPECT_SINCE, KeyFinding, Known, Message, Outline, PeerRead, Question, Refusal,
-    WireKey,
-};
+use annulus_coordinator::{Answer, Failure};
+use annulus_protocol::{Finding, KeyFinding, Message, Outline, Question, Refusal, WireKey};
 use annulus_ring::{Address, Bucket, Key, NodeId};
 
 use self::copies::explanation;
@@ -86,15 +83,8 @@ impl Overviews {
             key,
             control.catalog.bucket_config(control.cluster, bucket).placement,
         )?;
-        // Any node may have been a fallback. Those of protocol 9 can show their copies, but cannot say whom their hints are for.
-        let owners = control
-            .cluster
-            .formed()?
-            .topology
-            .preference_list(address.partition)
-            .owners;
-        let mut peers = control.cluster.reachable_peers();
-        peers.retain(|peer| control.cluster.speaks(*peer, INSPECT_SINCE) || owners.contains(peer));
+        // Any node may have been a fallback.
+        let peers = control.cluster.reachable_peers();
         self.start_survey(control, requester, About::Key(address), peers, PATIENCE);
         Ok(())
     }
@@ -111,7 +101,7 @@ impl Overviews {
             };
             return control.reply(requester, Err(failure));
         }
-        let peers = &control.cluster.peers_that_speak(HISTORY_SINCE) & &nodes;
+        let peers = &control.cluster.reachable_others() & &nodes;
         self.start_survey(control, requester, About::History(nodes), peers, PATIENCE);
     }
 
@@ -132,18 +122,8 @@ impl Overviews {
             About::History(_) => Question::History,
         };
         for &peer in &peers {
-            let message = match question.clone() {
-                Question::Key(at) if !control.cluster.speaks(peer, INSPECT_SINCE) => Message::Read(PeerRead {
-                    request: id,
-                    deadline: control.cluster.deadline_for_peer(peer, deadline),
-                    epoch: control.cluster.epoch(),
-                    at,
-                    omit: Omit::Nothing,
-                    asks: Asks::Object { r: 1 },
-                }),
-                question => Message::Inspect { request: id, question },
-            };
-            control.outbox.send(peer, message);
+            let question = question.clone();
+            control.outbox.send(peer, Message::Inspect { request: id, question });
         }
         let work = SurveyWork {
             about,
@@ -175,25 +155,6 @@ impl Overviews {
         } else if let Some(task) = control.tasks.take(id) {
             self.add_finding(control, task, from, Some(finding));
         }
-    }
-
-    /// An owner of protocol 9 answers a survey like a read.
-    pub(crate) fn on_read_for_survey(
-        &mut self,
-        control: &mut Control<'_>,
-        id: TaskId,
-        from: NodeId,
-        result: Result<Known, Refusal>,
-    ) {
-        let Some(task) = control.tasks.take(id) else {
-            return;
-        };
-        let copy = match result {
-            Ok(Known::Object(object) | Known::Unconfirmed(object)) => Ok(Outline::of(&object)),
-            Ok(Known::Same | Known::SameVersions(_)) => return self.add_finding(control, task, from, None),
-            Err(refusal) => Err(refusal),
-        };
-        self.add_finding(control, task, from, Some(Finding::Key(Box::new(without_hints(copy)))));
     }
 
     /// Stops waiting for a node. `None` if it has shown nothing.
@@ -246,7 +207,11 @@ impl Overviews {
 
 fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
     let Some(address) = control.store.address_to_inspect(control.cluster, at) else {
-        return without_hints(Err(Refusal::NotOwner));
+        return KeyFinding {
+            copy: Err(Refusal::NotOwner),
+            hinted: Outline::default(),
+            hinted_for: Vec::new(),
+        };
     };
     KeyFinding {
         copy: own_copy(control.cluster, control.store, control.outbox, &address).map(|object| Outline::of(&object)),
@@ -257,13 +222,5 @@ fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
             .map(|object| Outline::of(&object))
             .unwrap_or_default(),
         hinted_for: control.store.replica().hinted_owners(&address).into_iter().collect(),
-    }
-}
-
-fn without_hints(copy: Result<Outline, Refusal>) -> KeyFinding {
-    KeyFinding {
-        copy,
-        hinted: Outline::default(),
-        hinted_for: Vec::new(),
     }
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Link, LinkCounts, LinkName, Reply, SourceAnswer, SourceRequest};
-use annulus_protocol::LINKS_SINCE;
 use annulus_ring::{Bucket, NodeId, Topology};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -231,7 +230,7 @@ fn runner_of(cluster: &Cluster, store: &Store, link: &LinkName) -> Option<NodeId
         let is_there = if *member == cluster.me() {
             store.check_contact(cluster).is_ok()
         } else {
-            cluster.is_reachable(*member) && cluster.speaks(*member, LINKS_SINCE)
+            cluster.is_reachable(*member)
         };
         is_there && !topology.is_lost(*member)
     };

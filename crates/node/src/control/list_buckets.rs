@@ -17,8 +17,6 @@ use crate::data::request::list::may_list;
 use crate::requester::{Requester, TaskId};
 use crate::task::Task;
 
-/// Nodes with an older protocol do not know [`Message::ListBuckets`].
-const PROTOCOL: u16 = 10;
 /// The most buckets that a node names at once.
 const PAGE: usize = 256;
 /// The pause between two pages of this node's own buckets, so that clients' requests are served in between.
@@ -104,7 +102,6 @@ pub(crate) fn list_buckets(control: &mut Control<'_>, requester: Requester, purp
     }
     let id = control.begin_task(requester, "list");
     let mut waiting = control.cluster.reachable_peers();
-    waiting.retain(|&peer| control.cluster.speaks(peer, PROTOCOL));
     for &peer in &waiting {
         let message = Message::ListBuckets {
             request: id,

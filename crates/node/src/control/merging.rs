@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_coordinator::LinkName;
-use annulus_membership::MACHINES_SINCE;
-use annulus_protocol::{
-    CLUSTER_LINKS_SINCE, ClusterProgress, GROUPS_SINCE, LINKS_SINCE, LinkProgress, MOVES_SINCE, Message,
-};
+use annulus_protocol::{ClusterProgress, LinkProgress, Message};
 use annulus_ring::{NodeId, Topology};
 
 use crate::catalog::{Catalog, Changed, Kind, Record};
@@ -25,9 +22,10 @@ pub(crate) fn merge_records<R: Record>(control: &mut Control<'_>, records: Vec<R
 
 /// Stores a record here, and asks all peers that can be reached to do so too. Returns these peers.
 pub(super) fn publish<R: Record>(control: &mut Control<'_>, request: u64, record: &R) -> BTreeSet<NodeId> {
-    let peers = match R::SINCE {
-        Some(protocol) => control.cluster.peers_that_speak(protocol),
-        None => control.cluster.reachable_peers(),
+    let peers = if R::CONCERNS_ALL_NODES {
+        control.cluster.reachable_others()
+    } else {
+        control.cluster.reachable_peers()
     };
     for &peer in &peers {
         control.outbox.send(peer, R::DECLARE(request, record.clone()));
@@ -40,7 +38,7 @@ pub(super) fn publish<R: Record>(control: &mut Control<'_>, request: u64, record
 pub(super) fn spread<R: Record>(control: &mut Control<'_>, records: Vec<R>) {
     let changed = control.catalog.merge(records.clone());
     if changed.is_some() {
-        for peer in control.cluster.peers_that_speak(R::SINCE.unwrap_or(0)) {
+        for peer in control.cluster.reachable_others() {
             control.outbox.send(peer, R::MESSAGE(records.clone()));
         }
     }
@@ -59,8 +57,7 @@ pub(crate) fn on_declare<R: Record>(control: &mut Control<'_>, peer: NodeId, req
 
 /// Sends the peer all records of a kind if it has others.
 pub(crate) fn compare_records<R: Record>(control: &mut Control<'_>, peer: NodeId, fingerprint: u64) {
-    let may_send = control.cluster.may_send_records(peer)
-        && R::SINCE.is_none_or(|protocol| control.cluster.speaks(peer, protocol));
+    let may_send = control.cluster.may_send_records(peer);
     if let Some(table) = control.catalog.compare::<R>(peer, fingerprint).filter(|_| may_send) {
         let records = table.iter().cloned().collect();
         control.outbox.send(peer, R::MESSAGE(records));
@@ -71,7 +68,7 @@ fn on_merged(control: &mut Control<'_>, changed: Option<Changed>) {
     let Some(Changed { kind, stored }) = changed else {
         return;
     };
-    stage_named(control.store, &stored);
+    stage_named(control.store, &[stored]);
     match kind {
         Kind::Buckets => {
             advertise(control);
@@ -79,12 +76,7 @@ fn on_merged(control: &mut Control<'_>, changed: Option<Changed>) {
             hear_declarations(control.cluster, control.catalog);
         }
         Kind::Consumers => control.store.retain_history(control.cluster, control.catalog),
-        Kind::Access => hear_declarations(control.cluster, control.catalog),
-        Kind::Links => {
-            refuse_older_peers(control.cluster, control.catalog);
-            note_cluster(control);
-            hear_declarations(control.cluster, control.catalog);
-        }
+        Kind::Access | Kind::Links => hear_declarations(control.cluster, control.catalog),
     }
 }
 
@@ -129,30 +121,6 @@ pub(super) fn hear_declarations(cluster: &mut Cluster, catalog: &Catalog) {
     }
 }
 
-/// Nodes of protocol 9 cannot read versions from other clusters, and would let clients write to a standby. Those of protocol 10 know no
-/// strong buckets, machines, moved buckets or links for all buckets.
-pub(crate) fn refuse_older_peers(cluster: &mut Cluster, catalog: &Catalog) {
-    if cluster.has_groups() {
-        cluster.membership_mut().require_protocol(GROUPS_SINCE);
-    } else if cluster.topology().is_some_and(Topology::has_machines) {
-        cluster.membership_mut().require_protocol(MACHINES_SINCE);
-    } else if cluster.topology().is_some_and(Topology::has_moved_buckets) {
-        cluster.membership_mut().require_protocol(MOVES_SINCE);
-    } else if catalog.links().has_had_any_for_all() {
-        cluster.membership_mut().require_protocol(CLUSTER_LINKS_SINCE);
-    } else if catalog.links().has_had_any() {
-        cluster.membership_mut().require_protocol(LINKS_SINCE);
-    }
-}
-
-/// Makes a source refuse nodes that know no links, because its keys may now get records of deletes.
-pub(crate) fn note_followers(control: &mut Control<'_>) {
-    if control.store.mark_followed(control.cluster, control.catalog) {
-        control.cluster.membership_mut().require_protocol(LINKS_SINCE);
-        note_cluster(control);
-    }
-}
-
 pub(crate) fn merge_link_progress(control: &mut Control<'_>, reports: Vec<LinkProgress>) {
     control.catalog.merge_link_progress(reports, control.cluster.now());
     store_due_reports(control);
@@ -172,13 +140,11 @@ pub(super) fn store_due_reports(control: &mut Control<'_>) {
 /// Tells a peer that was away how far the links are. It may have to run some of them.
 pub(super) fn send_link_progress(control: &mut Control<'_>, peer: NodeId) {
     let known = control.catalog.links().reports();
-    let knows_parts = control.cluster.speaks(peer, CLUSTER_LINKS_SINCE);
-    let reports = known.of_buckets().filter(|report| knows_parts || !report.is_part);
-    let reports: Vec<LinkProgress> = reports.cloned().collect();
-    if !reports.is_empty() && control.cluster.speaks(peer, LINKS_SINCE) {
+    let reports: Vec<LinkProgress> = known.of_buckets().cloned().collect();
+    if !reports.is_empty() {
         control.outbox.send(peer, Message::LinkProgress(reports));
     }
-    for (link, report) in known.of_clusters().filter(|_| knows_parts) {
+    for (link, report) in known.of_clusters() {
         let (link, report) = (link.clone(), Box::new(report.clone()));
         control.outbox.send(peer, Message::ClusterProgress { link, report });
     }

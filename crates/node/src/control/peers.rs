@@ -86,8 +86,7 @@ impl ControlPlane {
         }
         compare_records::<BucketRecord>(control, from, theirs.buckets_fingerprint);
         hear_declarations(control.cluster, control.catalog);
-        // A node of protocol 10 can report that too early. So with such nodes, the change still waits for the next round.
-        let is_news = !had_finished && has_finished(control.cluster) && control.cluster.all_nodes_know_moves();
+        let is_news = !had_finished && has_finished(control.cluster);
         if is_news && control.store.failure().is_none() {
             control.cluster.note_absent();
             self.ring_changes.advance_if_done(control);
@@ -125,7 +124,7 @@ impl ControlPlane {
                     gossip: Box::new(gossip),
                     silent: control.cluster.silent_members(),
                     consumers_fingerprint: control.catalog.consumers().fingerprint(),
-                    is_epoch_confirmed: Some(control.cluster.is_epoch_confirmed()),
+                    is_epoch_confirmed: control.cluster.is_epoch_confirmed(),
                     is_full: control.cluster.is_full(),
                     regions: control
                         .store
@@ -169,8 +168,6 @@ impl ControlPlane {
                 control.outbox.push(Effect::Formed {
                     cluster: id.to_string(),
                     copies: None,
-                    has_had_links: false,
-                    needs_format_6: false,
                 });
             }
             Action::Outlived { seen } => self.take_incarnation(control, seen),
@@ -271,10 +268,8 @@ fn compare_rings(control: &mut Control<'_>, from: NodeId, theirs: Advertised) {
 
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
-    if let Some(wall) = hello.wall {
-        cluster.hear_time(hello.record.id(), wall.millis);
-        store.observe_stamp(cluster, wall.last_stamp);
-    }
+    cluster.hear_time(hello.record.id(), hello.wall.millis);
+    store.observe_stamp(cluster, hello.wall.last_stamp);
 }
 
 /// Recovers all partitions if the peer has seen a later state of this node's data directory. Only answers can tell: a call may have been

@@ -105,12 +105,11 @@ impl RingChanges {
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology)
             }
             // This must outrank a recovery that a lost node has decided, but never announced.
-            Ok(()) if spec.recover && control.cluster.majority_accepts_skipped_epochs() => {
+            Ok(()) if spec.recover => {
                 let topology = outranking(control, topology);
                 self.propose(control, Wish::Recover(requester, Box::new(view)), &topology);
             }
-            // Too few voters can be reached, or old ones would ignore skipped epochs.
-            _ if spec.recover => decide_alone(control, requester, topology, view),
+            Err(_) if spec.recover => decide_alone(control, requester, topology, view),
             Ok(()) => self.propose(control, Wish::Begin(requester, Box::new(view)), &topology),
             Err(failure) => control.reply(requester, Err(failure)),
         }
@@ -151,7 +150,7 @@ impl RingChanges {
             );
             return control.reply(requester, Err(Failure::RingConflict { detail }));
         }
-        match (next, change_view(control.cluster, control.catalog, control.store, id)) {
+        match (next, change_view(control.cluster, control.store, id)) {
             (Some(topology), Some(_)) => {
                 if let Err(failure) = check_voters(control.cluster) {
                     return control.reply(requester, Err(failure));
@@ -454,7 +453,7 @@ impl RingChanges {
         let is_due = |waiting: &mut Cancelling| awaited != Some(waiting.id) || waiting.deadline <= now;
         for Cancelling { requester, id, .. } in self.cancelling.extract_if(.., is_due) {
             let id = id.to_string();
-            let view = change_view(control.cluster, control.catalog, control.store, &id);
+            let view = change_view(control.cluster, control.store, &id);
             control.reply(
                 requester,
                 view.map(Answer::RingChange).ok_or(Failure::NoSuchRingChange { id }),
@@ -484,7 +483,7 @@ impl RingChanges {
                     let change = control.cluster.topology().and_then(Topology::change);
                     let id = change.map_or(attempt.epoch, |change| change.id).to_string();
                     // Accepting a loss moves nothing, so it has no progress to ask for.
-                    view.id = change_view(control.cluster, control.catalog, control.store, &id).map(|status| status.id);
+                    view.id = change_view(control.cluster, control.store, &id).map(|status| status.id);
                     Ok(Answer::RingPlan(*view))
                 } else if let Some(withdrawn) = attempt.withdrawn {
                     Err(refusal_after_return(control.cluster, withdrawn.returned))
@@ -592,7 +591,7 @@ impl RingChanges {
 }
 
 fn is_stage_done(control: &Control<'_>) -> bool {
-    awaited(control.cluster, control.catalog, control.store).is_empty() || planted(Mutant::StageTooEarly)
+    awaited(control.cluster, control.store).is_empty() || planted(Mutant::StageTooEarly)
 }
 
 /// Begins a change without the voters, because most of them are lost.
@@ -624,11 +623,11 @@ pub(crate) struct RelearningVotes {
 
 /// Refuses a change at once if fewer than a majority of the voters can be reached.
 fn check_voters(cluster: &Cluster) -> Result<(), Failure> {
-    let voters = cluster.voters();
-    let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
-    if present.len() > voters.len() / 2 {
+    if cluster.reaches_majority_of_voters() {
         return Ok(());
     }
+    let voters = cluster.voters();
+    let (present, absent): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|voter| cluster.is_reachable(**voter));
     Err(busy(&format!(
         "a majority of the {} voters must agree, and this node reaches only {}; start {}, or repair the network; only if their machines \
          are lost for good, use `annulus ring recover`",

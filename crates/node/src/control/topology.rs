@@ -8,8 +8,6 @@ use crate::cluster::ring::DurableTopology;
 use crate::cluster::{Cluster, records};
 use crate::control::Control;
 use crate::control::ceiling::ceiling;
-use crate::control::merging::refuse_older_peers;
-use crate::control::ring_change::awaited::to_upgrade;
 use crate::data::replication::catch_up::send_clock_hashes;
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
@@ -88,7 +86,6 @@ fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     cluster.trust_epoch();
     store.forget_loss_outside_ring(cluster);
     store.doubt_data(cluster);
-    store.note_last_writes(cluster);
     store.note_last_copies(cluster);
     // Hints may have been waiting for this.
     store.check_hints_now(cluster);
@@ -131,7 +128,6 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
             control.store.gain_partitions(control.cluster, control.outbox, before);
         }
     }
-    control.store.note_last_writes(control.cluster);
     control.store.note_last_copies(control.cluster);
     if must_recover {
         control.store.recover_all(control.cluster, control.outbox);
@@ -143,7 +139,6 @@ fn adopt(control: &mut Control<'_>, (id, key): (ClusterId, Secret), topology: To
         log_ignored_options(control.cluster, control.outbox);
     }
     confirm_epoch(control.cluster, control.store);
-    refuse_older_peers(control.cluster, control.catalog);
     note_cluster(control);
     control.cluster.note_ring();
     control.cluster.persist_members(control.store);
@@ -191,12 +186,6 @@ pub(crate) fn note_cluster(control: &mut Control<'_>) {
     control.outbox.push(Effect::Formed {
         cluster: formed.id.to_string(),
         copies: Some(u8::try_from(owners).unwrap_or(u8::MAX)),
-        has_had_links: control.store.has_been_linked(control.catalog),
-        needs_format_6: formed.topology.was_pinned_or_renamed()
-            || formed.topology.has_machines()
-            || formed.topology.has_moved_buckets()
-            || control.cluster.has_groups()
-            || control.catalog.links().has_had_any_for_all(),
     });
 }
 
@@ -246,7 +235,7 @@ fn advertised(control: &Control<'_>) -> Advertised {
     Advertised {
         epoch: cluster.durable_topology().epoch,
         topology_fingerprint: cluster.durable_topology().fingerprint,
-        unfinished: control.store.unfinished(cluster) + to_upgrade(cluster, control.catalog).len() as u64,
+        unfinished: control.store.unfinished(cluster),
         buckets_fingerprint: control.catalog.buckets().fingerprint(),
     }
 }

@@ -11,7 +11,6 @@ pub(crate) mod files;
 mod frontiers;
 mod frozen;
 mod giving_back;
-mod handing_over;
 pub(crate) mod heard;
 pub(crate) mod history;
 pub(crate) mod last_copies;
@@ -41,7 +40,6 @@ use self::durable::{Completion, Durable};
 use self::fetches::Fetches;
 use self::frozen::Frozen;
 use self::giving_back::Doubt;
-use self::handing_over::LastWrites;
 use self::heard::HeardClocks;
 use self::last_copies::UncheckedCopies;
 use self::losses::{KnownLosses, Loss};
@@ -79,7 +77,6 @@ pub(crate) struct Store {
     pub(super) confirmation: Confirmation,
     pub(super) recovery: Recovery,
     doubt: Doubt,
-    last_writes: LastWrites,
     pub(super) unchecked_copies: UncheckedCopies,
     stragglers: Stragglers,
     pub(super) witness: Witness,
@@ -151,7 +148,6 @@ impl Store {
             confirmation: Confirmation::default(),
             recovery: Recovery::default(),
             doubt: Doubt::default(),
-            last_writes: LastWrites::default(),
             unchecked_copies: UncheckedCopies::default(),
             stragglers: Stragglers::Unknown,
             witness,

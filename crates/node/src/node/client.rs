@@ -103,8 +103,8 @@ impl Node {
             Request::RingChanges => control
                 .cluster
                 .formed()
-                .map(|_| Answer::RingChanges(change_views(control.cluster, control.catalog, control.store))),
-            Request::RingChange(id) => change_view(control.cluster, control.catalog, control.store, &id)
+                .map(|_| Answer::RingChanges(change_views(control.cluster, control.store))),
+            Request::RingChange(id) => change_view(control.cluster, control.store, &id)
                 .map(Answer::RingChange)
                 .ok_or(Failure::NoSuchRingChange { id }),
             Request::Cluster => Ok(Answer::Cluster(cluster_view(control.cluster))),

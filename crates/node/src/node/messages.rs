@@ -62,11 +62,11 @@ impl Node {
                 }
             }
             Message::Read(read) => on_peer_read(cx, from, &read),
-            Message::ReadDone { request, result } => match data.requests.tasks.take(request) {
-                Some(read) => data.requests.on_read_done(cx, read, from, result),
-                None => self
-                    .with_control(|plane, control| plane.overviews.on_read_for_survey(control, request, from, result)),
-            },
+            Message::ReadDone { request, result } => {
+                if let Some(read) = data.requests.tasks.take(request) {
+                    data.requests.on_read_done(cx, read, from, result);
+                }
+            }
             Message::Forward(forward) => data.requests.on_forward(cx, from, *forward, Ok(())),
             Message::Forwarded {
                 number,
@@ -182,9 +182,6 @@ impl Node {
                     links: links_fingerprint,
                 };
                 plane.on_gossip(control, from, *gossip, fingerprints);
-                control
-                    .cluster
-                    .witness_earlier_version(from, is_epoch_confirmed == Some(true));
                 compare_records::<ConsumerRecord>(control, from, consumers_fingerprint);
             }
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
@@ -213,7 +210,7 @@ impl Node {
             Message::Declared { request } => on_declared(&mut self.control(), request, from),
             Message::Hold { request, bucket, rank } => on_hold(&mut self.control(), from, request, bucket, rank),
             Message::StillHeld { bucket, rank } => on_still_held(&mut self.control(), from, bucket, rank),
-            Message::Release { bucket, rank } => self.catalog.release_writes(&mut self.store, &bucket, from, rank),
+            Message::Release { bucket, rank } => self.catalog.release_writes(&mut self.store, &bucket, rank),
 
             // Operators' questions.
             Message::ListBuckets { request, after } => {

@@ -217,28 +217,6 @@ fn an_account_expires_by_the_clusters_time() {
 }
 
 #[test]
-fn accounts_wait_for_the_upgrade_of_all_nodes() {
-    let mut world = World::with(3, |settings| {
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = 9;
-        }
-    });
-    let refused = world.ask(id("n1"), put_request("a", 1, 10)).unwrap_err();
-    assert!(refused.to_string().contains("upgrade"), "{refused}");
-}
-
-#[test]
-fn an_older_node_prevents_no_removal() {
-    let mut world = with_account();
-    world.kill(id("n3"));
-    world.settings(id("n3")).newest_protocol = 9;
-    world.start(id("n3"));
-    world.advance(3 * SECOND);
-    assert_eq!(changed(world.ask(id("n1"), removal())).unreached, ["n3"]);
-    assert_eq!(accepted(&world, id("n2")), []);
-}
-
-#[test]
 fn a_removal_can_be_repeated_until_it_is_confirmed() {
     let mut world = World::formed(3);
     let isolate = |world: &mut World| ["n1", "n2"].map(|other| world.cut(id(other), id("n3")));

@@ -325,16 +325,3 @@ fn the_answer_says_if_a_dark_region_harms_only_undeclared_buckets() {
     let said = availability(&mut world, id("n1"));
     assert!(said.summary.contains("only undeclared buckets"), "{said:?}");
 }
-
-#[test]
-fn a_node_of_the_last_release_counts_but_is_named() {
-    let mut world = World::with(3, |settings| {
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = 10;
-        }
-    });
-    world.advance(5 * SECOND);
-    let said = availability(&mut world, id("n1"));
-    assert!(said.is_readable && said.is_writable && said.copies_missing == 0);
-    assert!(said.caveats[0].contains("on n3 is not fully known"), "{said:?}");
-}

@@ -20,13 +20,13 @@ fn ask(world: &mut World, asked: Asked, since: Option<String>, barrier: Option<&
         },
         limit: 1000,
         wait: Duration::ZERO,
-        follower: Some(Follower {
+        follower: Follower {
             checked_loss: u64::MAX,
             barrier: barrier.map(str::to_owned),
-        }),
+        },
     };
     match world.ask(id("n1"), Request::Follow(Box::new(request))) {
-        Ok(Answer::Followed(followed)) => (followed.page.unwrap().token, followed.facts.unwrap().barrier),
+        Ok(Answer::Followed(followed)) => (followed.page.unwrap().token, followed.facts.barrier),
         other => panic!("{other:?}"),
     }
 }

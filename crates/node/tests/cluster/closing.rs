@@ -118,19 +118,17 @@ fn all_clocks_are_open(world: &World, node: NodeId) -> bool {
     clocks.all(|clock| clock.spans().all(|span| !span.is_closed()))
 }
 
-/// The earlier program could not write from its own backups if an incarnation a year ahead had been closed.
 #[test]
-fn a_rolling_upgrade_skips_no_incarnations() {
-    let mut world = World::with(3, |settings| settings.newest_protocol = 10);
+fn a_rolling_restart_skips_no_incarnations() {
+    let mut world = World::formed(3);
     let nodes = world.nodes();
     for &node in &nodes {
         let before = world.node(node).incarnation();
         world.kill(node);
         if node == nodes[2] {
-            // The last one can ask neither an old node nor all members.
+            // The last one cannot ask all members.
             world.cut(node, nodes[1]);
         }
-        world.settings(node).newest_protocol = 11;
         world.start(node);
         world.advance(10 * SECOND);
         world.put(node, "k", "v", None, Options::default()).unwrap();

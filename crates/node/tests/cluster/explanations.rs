@@ -181,22 +181,6 @@ fn an_owner_that_hangs_or_recovers_does_not_fail_the_explanation() {
     assert!(world.now() - began < 2 * SECOND);
 }
 
-#[test]
-fn nodes_of_protocol_9_show_their_copies_and_are_not_called_slow() {
-    let mut world = World::with(3, |settings| {
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = 9;
-        }
-    });
-    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
-    assert_eq!(states(&explain(&mut world, id("n1"))), [(CopyState::Current, 0); 3]);
-    let overview = overview(&mut world, "n1");
-    assert_eq!(
-        (&overview.nodes[2].report, kinds(&overview)),
-        (&None, vec!["versions-differ n3".to_owned()])
-    );
-}
-
 fn explained(reply: Reply) -> (Timeline, Reply) {
     match reply {
         Ok(Answer::Explained(both)) => *both,

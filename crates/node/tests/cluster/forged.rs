@@ -7,7 +7,7 @@ use annulus_causality::put_varint;
 use annulus_coordinator::{BucketSpec, ChangesRequest, ListRequest, Operation, Options, Part, Request, Since, Values};
 use annulus_membership::{Contact, HelloError};
 use annulus_node::{Effect, Input};
-use annulus_protocol::{BucketRecord, Message, PROTOCOL_MAX};
+use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::{Bucket, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -38,7 +38,7 @@ impl Watch for Forger {
             return;
         }
         let mut bytes = Vec::new();
-        flight.message.encode(&mut bytes, PROTOCOL_MAX);
+        flight.message.encode(&mut bytes);
         let start = rng.random_range(1..bytes.len());
         let length = bytes[start..]
             .iter()
@@ -55,7 +55,7 @@ impl Watch for Forger {
         ];
         put_varint(&mut number, numbers[rng.random_range(0..numbers.len())]);
         bytes.splice(start..start + length, number);
-        if let Ok(forged) = Message::decode(bytes.into(), PROTOCOL_MAX) {
+        if let Ok(forged) = Message::decode(bytes.into()) {
             flight.message = forged;
         }
     }

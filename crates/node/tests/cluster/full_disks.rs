@@ -31,7 +31,7 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Failure>) {
 
 #[test]
 fn other_owners_store_what_clients_write_through_a_full_node() {
-    // Nodes of the last release do not say that they are full. They refuse each write, which then goes to the next owner.
+    // Until the others hear that a node is full, it refuses each write, which then goes to the next owner.
     for is_known in [false, true] {
         let mut world = World::formed(3);
         let (owners, _) = world.preference("k");

@@ -179,18 +179,6 @@ fn a_lost_new_owner_ends_the_wait_for_an_old_one() {
     assert_eq!(world.node(id("n1")).topology().unwrap().change(), None);
 }
 
-#[test]
-fn nodes_of_the_last_release_do_not_say_that_nothing_would_be_lost() {
-    let mut world = copied_in(World::with(3, |settings| {
-        settings.replicas = 1;
-        if settings.name.as_str() == "n1" {
-            settings.newest_protocol = 10;
-        }
-    }));
-    world.kill(id("n4"));
-    assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
-}
-
 /// In buckets with fewer copies, members of the old ring are new owners too.
 #[test]
 fn members_that_have_restarted_do_not_wait_for_a_lost_new_owner() {

@@ -46,11 +46,8 @@ fn events(world: &mut World) -> Vec<String> {
 
 #[test]
 fn the_history_adds_up_the_nodes_and_names_those_that_are_missing() {
-    let mut world = World::with(4, |settings| {
-        if settings.name.as_str() == "n4" {
-            settings.newest_protocol = 10;
-        }
-    });
+    let mut world = World::formed(4);
+    world.kill(id("n4"));
     run(&mut world, 60);
     assert_eq!(world.watch.sent.get("Inspect"), None);
     let last_rate = |view: &HistoryView| view.samples.last().unwrap().load.requests_per_second;

@@ -275,11 +275,3 @@ fn a_machine_cannot_be_in_two_zones() {
     join(&mut world, "x", "m1", |settings| settings.zone = "other".to_owned());
     assert!(refusal(&mut world, &add(&["x"])).starts_with("n1 and x are both on machine m1"));
 }
-
-#[test]
-fn machines_wait_for_the_upgrade() {
-    let is_old = |settings: &Settings| settings.name.as_str() == "n3";
-    let mut world = World::with(3, |settings| settings.newest_protocol -= u16::from(is_old(settings)));
-    join(&mut world, "n4", "m", |_| {});
-    assert!(refusal(&mut world, &add(&["n4"])).ends_with("upgrade or start n3 first"));
-}

@@ -16,6 +16,7 @@ mod failures;
 mod feeds;
 mod forged;
 mod forks;
+mod format_6;
 mod full_disks;
 mod giving_back;
 mod handing_over;

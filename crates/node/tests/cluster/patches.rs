@@ -156,18 +156,13 @@ fn conflicts_change_between_siblings_and_lww_if_they_are_named() {
 }
 
 #[test]
-fn conflicts_stay_while_a_member_may_run_an_earlier_version() {
+fn conflicts_change_while_a_member_is_down() {
     let mut world = World::formed(3);
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     ["n3", "n1"].into_iter().for_each(|name| world.kill(id(name)));
     world.start(id("n1"));
     world.advance(5 * SECOND);
     let change = || patch(|patch| patch.conflicts = Patch::Set(ConflictPolicy::LastWriteWins));
-    assert!(world.ask(id("n1"), change()).is_err());
-    world.start(id("n3"));
-    world.advance(5 * SECOND);
-    world.kill(id("n3"));
-    world.advance(5 * SECOND);
     world.ask(id("n1"), change()).unwrap();
 }
 

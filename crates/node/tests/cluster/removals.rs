@@ -227,22 +227,6 @@ fn a_removal_takes_no_field_from_an_owner_whose_new_value_is_still_a_hint() {
 }
 
 #[test]
-fn a_removal_holds_on_owners_of_the_previous_release() {
-    let mut world = typed(3, ConflictPolicy::Map);
-    for owner in nodes(&mut world).split_off(1) {
-        world.kill(owner);
-        world.settings(owner).newest_protocol = 10;
-        world.start(owner);
-        world.advance(10 * SECOND);
-    }
-    let (mut world, owners) = map(world);
-    change_alone(&mut world, &[set("a", "2")]);
-    change(&mut world, owners[0], unset("a")).unwrap();
-    world.kill(owners[0]);
-    assert_eq!(shown(&mut world, owners[1]).as_deref(), Some(r#"{"b":"1"}"#));
-}
-
-#[test]
 fn a_removal_holds_if_only_a_fallback_has_counted() {
     for value in ["small".to_owned(), "large".repeat(10_000)] {
         let (mut world, nodes) = map(typed(4, ConflictPolicy::Map));

@@ -80,17 +80,3 @@ fn only_a_loss_that_was_decided_is_confirmed() {
         assert_eq!(confirmed, ["n4", "n5"].map(|lost| (lost, topology.is_lost(id(lost)))));
     }
 }
-
-/// Old voters would ignore the proposal. If its node then died, a voter with an empty disk could relearn it, and no other one could be decided.
-#[test]
-fn a_recovery_beside_old_voters_leaves_no_vote_behind() {
-    let mut world = World::formed(3);
-    world.kill(id("n2"));
-    world.settings(id("n2")).newest_protocol = 10;
-    world.start(id("n2"));
-    world.kill(id("n3"));
-    world.advance(20 * SECOND);
-    world.ask(id("n1"), Request::ChangeRing(recover(&["n3"]))).unwrap();
-    assert!(world.watch.last_proposed.is_none());
-    assert!(world.node(id("n1")).topology().unwrap().epoch() > 1_000_000);
-}

@@ -1,7 +1,6 @@
 //! Clients with sessions see what they have seen before, however many keys that are, and their tokens stay short.
 
-use annulus_coordinator::{Answer, Failure, Level, MAX_SESSION_BYTES, Operation, Options, Reply, Request};
-use annulus_protocol::PROTOCOL_MAX;
+use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Reply, Request};
 use annulus_ring::NodeId;
 
 use crate::testbed::{SECOND, World, id, on_key, put, values, within};
@@ -156,59 +155,6 @@ fn a_session_that_forgot_does_not_go_back() {
     world.start(owners[0]);
     world.advance(5 * SECOND);
     assert_eq!(client.get(&mut world, owners[1], "k", one()).unwrap(), ["new"]);
-}
-
-/// Nodes that speak only protocol 9 cannot read short tokens.
-#[test]
-fn older_nodes_understand_the_tokens_of_newer_ones() {
-    let mut world = World::formed(3);
-    world.kill(id("n3"));
-    world.settings(id("n3")).newest_protocol = 9;
-    world.start(id("n3"));
-    world.advance(5 * SECOND);
-    let mut client = Client::default();
-    for number in 0..200 {
-        client
-            .ask(&mut world, id("n1"), put("b", &format!("k{number}"), "v", None, one()))
-            .unwrap();
-    }
-    // A plain token contains the whole clock of each partition.
-    assert!(client.token.as_ref().unwrap().len() > MAX_SESSION_BYTES);
-    assert_eq!(client.get(&mut world, id("n3"), "k0", one()).unwrap(), ["v"]);
-}
-
-/// Plain tokens do not say how many owners have what the session has seen. Right after its restart, the last node cannot tell either.
-#[test]
-fn a_long_session_outlives_the_upgrade_of_the_last_node() {
-    const LIMIT: usize = 250;
-    let mut world = World::with(3, |settings| settings.session_bytes = LIMIT);
-    world.kill(id("n3"));
-    world.settings(id("n3")).newest_protocol = 9;
-    world.start(id("n3"));
-    world.advance(5 * SECOND);
-    let mut client = Client::default();
-    for number in 0..100 {
-        let request = put("b", &format!("k{number}"), "v", None, one());
-        client.ask(&mut world, id("n1"), request).unwrap();
-    }
-    world.kill(id("n3"));
-    world
-        .watch
-        .deaf
-        .extend([(id("n1"), "Clocks"), (id("n1"), "ClockHashes")]);
-    world.settings(id("n3")).newest_protocol = PROTOCOL_MAX;
-    world.start(id("n3"));
-    world.advance(SECOND);
-    for key in ["k0", "k1"] {
-        assert_eq!(client.get(&mut world, id("n1"), key, one()).unwrap(), ["v"]);
-        assert!(client.token.as_ref().unwrap().len() > LIMIT);
-    }
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    for key in ["k2", "k3"] {
-        assert_eq!(client.get(&mut world, id("n1"), key, one()).unwrap(), ["v"]);
-        assert!(client.token.as_ref().unwrap().len() <= LIMIT);
-    }
 }
 
 /// While a node is away, the finished incarnations of the others stay open, and each of them adds to every context.

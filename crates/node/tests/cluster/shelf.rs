@@ -1,7 +1,6 @@
 //! A node that gets a partition back may use its old clock only if it knows that the cluster has lost nothing since.
 
 use annulus_coordinator::Options;
-use annulus_protocol::PROTOCOL_MAX;
 
 use crate::ring_changes::{add, await_state, begin, join, remove};
 use crate::testbed::{MINUTE, SECOND, World, address, id};
@@ -18,14 +17,9 @@ fn write_and_delete(world: &mut World, node: &str) {
     }
 }
 
-/// Three nodes that delete leftovers slowly. The third speaks this protocol.
-fn world_with(protocol: u16) -> World {
-    World::with(3, |settings| {
-        settings.discard_pause = 60 * MINUTE;
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = protocol;
-        }
-    })
+/// Three nodes that delete leftovers slowly.
+fn slow_world() -> World {
+    World::with(3, |settings| settings.discard_pause = 60 * MINUTE)
 }
 
 fn restart(world: &mut World, node: &str) {
@@ -34,7 +28,7 @@ fn restart(world: &mut World, node: &str) {
 }
 
 fn clocks_return(while_adding: fn(&mut World), afterwards: fn(&mut World)) -> bool {
-    clocks_return_in(world_with(PROTOCOL_MAX), while_adding, afterwards)
+    clocks_return_in(slow_world(), while_adding, afterwards)
 }
 
 /// Adds a node and removes it again. Returns whether n1 then uses the clocks of the partitions that it had handed over.
@@ -105,7 +99,7 @@ fn no_clock_returns_after_a_peer_was_out_of_reach() {
 #[test]
 fn no_clock_returns_after_one_of_its_incarnations_was_closed() {
     let with_open_incarnation = || {
-        let mut world = world_with(PROTOCOL_MAX);
+        let mut world = slow_world();
         write_and_delete(&mut world, "n3");
         world.watch.deaf.push((id("n1"), "Closing"));
         restart(&mut world, "n3");
@@ -122,9 +116,4 @@ fn no_clock_returns_after_one_of_its_incarnations_was_closed() {
         |world| world.advance(MINUTE)
     ));
     assert!(!clocks_return_in(with_open_incarnation(), |_| {}, close));
-}
-
-#[test]
-fn no_clock_returns_beside_a_node_that_reports_no_losses() {
-    assert!(!clocks_return_in(world_with(10), |_| {}, |_| {}));
 }

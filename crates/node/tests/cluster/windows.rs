@@ -115,18 +115,3 @@ fn each_side_of_a_split_network_has_a_window() {
     world.advance(20 * SECOND);
     assert_eq!(shown(&mut world, owners[2]), None);
 }
-
-/// Nodes of protocol 9 would show expired totals.
-#[test]
-fn counters_expire_only_once_all_nodes_are_upgraded() {
-    let mut world = counters(3, None);
-    world.kill(id("n3"));
-    world.settings(id("n3")).newest_protocol = 9;
-    world.start(id("n3"));
-    world.advance(5 * SECOND);
-    let refused = increment(&mut world, id("n1"), 1, Some(MINUTE));
-    assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
-    let refused = declare(&mut world, Some(MINUTE));
-    assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
-    assert!(increment(&mut world, id("n1"), 1, None).is_ok());
-}

@@ -9,7 +9,6 @@ use annulus_coordinator::{
 
 use super::value::{Wire, fixed, wire_enum, wire_struct};
 use crate::access::{AccessRecord, Account, AccountRecord, Edit};
-use crate::handshake::PROTOCOL_MAX;
 
 wire_enum!(AccessRecord {
     0 => Account(record),
@@ -43,41 +42,41 @@ wire_enum!(May {
 });
 
 impl Wire for NonZeroU64 {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.get().put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.get().put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::new(reader.varint(what)?).ok_or_else(|| reader.malformed(what))
     }
 }
 
 impl Wire for AccountName {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_str().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
     }
 }
 
 impl Wire for TokenHash {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         fixed(reader, what).map(Self)
     }
 }
 
 impl Wire for Serial {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::new(&reader.bytes(what)?).map_err(|_| reader.malformed(what))
     }
 }
@@ -85,7 +84,7 @@ impl Wire for Serial {
 impl AccessRecord {
     /// Appends the encoded record to `out`. Disk and network use the same encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out, PROTOCOL_MAX);
+        self.put(out);
     }
 
     /// Decodes a record.
@@ -93,6 +92,6 @@ impl AccessRecord {
     /// # Errors
     /// If the bytes are not a valid record.
     pub fn decode(reader: &mut Reader) -> Result<AccessRecord, DecodeError> {
-        AccessRecord::read(reader, "account or revocation", PROTOCOL_MAX)
+        AccessRecord::read(reader, "account or revocation")
     }
 }

@@ -10,16 +10,13 @@ use crate::catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClo
 wire_struct!(ClockRange { first, count, hash });
 
 impl Wire for PartitionId {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.placement.declared().put(out, protocol);
-        self.number().put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.placement.declared().put(out);
+        self.number().put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        let (placement, number) = (
-            Placement::read(reader, what, protocol)?,
-            u32::read(reader, what, protocol)?,
-        );
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let (placement, number) = (Placement::read(reader, what)?, u32::read(reader, what)?);
         let partition = PartitionId::numbered(placement, number).filter(|_| placement.branch() == 0);
         partition.ok_or_else(|| reader.malformed(what))
     }
@@ -48,7 +45,11 @@ wire_struct!(CaughtObject {
     object
 });
 
-wire_struct!(Caught { partition, part, is_recovering since 11 });
+wire_struct!(Caught {
+    partition,
+    part,
+    is_recovering
+});
 
 wire_enum!(CaughtPart {
     0 => Refused,
@@ -59,11 +60,11 @@ wire_enum!(CaughtPart {
 
 /// Hashes have a fixed length, because varints would make them longer.
 impl Wire for [u64; SUB_RANGES] {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         self.iter().for_each(|hash| out.extend_from_slice(&hash.to_le_bytes()));
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let mut hashes = [0; SUB_RANGES];
         for hash in &mut hashes {
             *hash = fixed(reader, what).map(u64::from_le_bytes)?;

@@ -7,7 +7,6 @@ use annulus_coordinator::{
 
 use super::value::{Wire, wire_enum, wire_struct};
 use crate::changes::{Pull, PullFrom, Pulled};
-use crate::handshake::PROTOCOL_MAX;
 use crate::message::ConsumerRecord;
 
 wire_struct!(Pull {
@@ -21,7 +20,7 @@ wire_struct!(Pull {
     from,
     limit,
     gaps_end,
-    at_least since 11
+    at_least
 });
 
 wire_enum!(PullFrom {
@@ -37,9 +36,9 @@ wire_struct!(Pulled {
     is_complete,
     covered,
     gaps,
-    siblings_shown_by since 11,
-    lag since 11,
-    behind since 11
+    siblings_shown_by,
+    lag,
+    behind
 });
 
 wire_struct!(Place {
@@ -51,12 +50,12 @@ wire_struct!(Place {
 wire_enum!(Values {
     0 => Included,
     1 => LeftOut,
-    2 => Exported { receiver, held, follower since 11 },
+    2 => Exported { receiver, held, follower },
     3 => Digests { from },
     4 => Objects,
 });
 
-wire_struct!(HeldKeys { keys, until, asked since 11 });
+wire_struct!(HeldKeys { keys, until, asked });
 wire_struct!(Follower { checked_loss, barrier });
 
 wire_enum!(Asked {
@@ -66,7 +65,13 @@ wire_enum!(Asked {
     3 => Ends,
 });
 
-wire_struct!(KeyEvent { key, id, token, state, revision since 11 });
+wire_struct!(KeyEvent {
+    key,
+    id,
+    token,
+    state,
+    revision
+});
 
 wire_enum!(KeyState {
     0 => Present { etag, versions },
@@ -84,12 +89,12 @@ wire_enum!(Removal {
 });
 
 impl Wire for Part {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        (self.number(), self.of()).put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.number(), self.of()).put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        let (number, of) = Wire::read(reader, what, protocol)?;
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let (number, of) = Wire::read(reader, what)?;
         Part::new(number, of).ok_or_else(|| reader.malformed(what))
     }
 }
@@ -109,11 +114,11 @@ wire_struct!(Consumer {
 });
 
 impl Wire for ConsumerName {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_str().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
     }
 }
@@ -121,7 +126,7 @@ impl Wire for ConsumerName {
 impl ConsumerRecord {
     /// Appends the encoded record to `out`. Disk and network use the same encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out, PROTOCOL_MAX);
+        self.put(out);
     }
 
     /// Decodes a record.
@@ -129,6 +134,6 @@ impl ConsumerRecord {
     /// # Errors
     /// If the bytes are not a valid record.
     pub fn decode(reader: &mut Reader) -> Result<ConsumerRecord, DecodeError> {
-        ConsumerRecord::read(reader, "consumer", PROTOCOL_MAX)
+        ConsumerRecord::read(reader, "consumer")
     }
 }

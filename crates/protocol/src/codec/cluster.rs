@@ -8,18 +8,15 @@ use annulus_ring::{Bucket, Key, NodeId, Placement};
 use super::value::{Wire, fixed, wire_by_itself, wire_enum, wire_struct};
 use crate::message::{BucketRecord, Rank, Vouching};
 
-/// The last protocol whose declarations have no eras.
-const WITHOUT_ERAS: u16 = 10;
-
 wire_by_itself!(Gossip);
 
 /// A hash, so it has a fixed length: a varint would make it longer.
 impl Wire for NodeId {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0.to_le_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         fixed(reader, what).map(u64::from_le_bytes).map(Self)
     }
 }
@@ -28,18 +25,18 @@ impl Wire for NodeId {
 const HAS_BRANCH: u8 = 0x80;
 
 impl Wire for Placement {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self.branch() {
             0 => out.push(self.number()),
             branch => out.extend([self.number() | HAS_BRANCH, branch]),
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        let number = u8::read(reader, what, protocol)?;
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let number = u8::read(reader, what)?;
         let mut placement = Placement::numbered(number & !HAS_BRANCH);
         if number & HAS_BRANCH != 0 {
-            let branch = u8::read(reader, what, protocol)?;
+            let branch = u8::read(reader, what)?;
             placement = placement
                 .filter(|_| branch > 0)
                 .and_then(|declared| declared.with_branch(branch));
@@ -49,37 +46,37 @@ impl Wire for Placement {
 }
 
 impl Wire for Bucket {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_str().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.parse_string(what, |name| Self::parse(name).ok())
     }
 }
 
 impl Wire for Key {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(reader.bytes(what)?).map_err(|_| reader.malformed(what))
     }
 }
 
 /// 0 and a number, or from 1 on the place of a named level in [`Level::NAMED`].
 impl Wire for Level {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         match (self, Level::NAMED.iter().position(|(_, level)| level == self)) {
             (Level::Count(count), _) => out.extend([0, *count]),
             (_, place) => out.push(1 + place.expect("every level but Count has a name") as u8),
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        match u8::read(reader, what, protocol)? {
-            0 => u8::read(reader, what, protocol).map(Level::Count),
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        match u8::read(reader, what)? {
+            0 => u8::read(reader, what).map(Level::Count),
             code => match Level::NAMED.get(usize::from(code) - 1) {
                 Some((_, level)) => Ok(*level),
                 None => Err(reader.malformed(what)),
@@ -122,26 +119,11 @@ wire_struct!(BucketRecord {
     version,
     by,
     config,
-    eras since 11,
-    placed since 11,
-    authored since 11,
-    lacks_keys since 11
+    eras,
+    placed,
+    authored,
+    lacks_keys
 });
 wire_struct!(Rank { placed, version, by });
 wire_struct!(Era { policy, until_ms });
 wire_struct!(Vouching { is_safe, vouched });
-
-impl BucketRecord {
-    /// Appends the declaration without the fields of later protocols. Nodes of all versions store and hash this encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out, WITHOUT_ERAS);
-    }
-
-    /// Decodes a declaration.
-    ///
-    /// # Errors
-    /// If the bytes are not a valid declaration.
-    pub fn decode(reader: &mut Reader) -> Result<BucketRecord, DecodeError> {
-        BucketRecord::read(reader, "bucket declaration", WITHOUT_ERAS)
-    }
-}

@@ -6,27 +6,27 @@ use annulus_coordinator::{Action, Idempotency, Line, LineResult, ListRequest, Pa
 use annulus_ring::{Group, Placement};
 
 use super::value::{Wire, wire_enum, wire_struct};
-use crate::groups::{Ask, Claim, GROUPS_SINCE, GroupMessage, Leads, Orphan, Successor, Told, Wish};
+use crate::groups::{Ask, Claim, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 
 impl Wire for Group {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        (self.placement, self.index).put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.placement, self.index).put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        let (placement, index): (Placement, u8) = Wire::read(reader, what, protocol)?;
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let (placement, index): (Placement, u8) = Wire::read(reader, what)?;
         let group = placement.is_strong().then_some(Group { placement, index });
         group.ok_or_else(|| reader.malformed(what))
     }
 }
 
 impl Wire for Config {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        (self.encoded_len() as u64).put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.encoded_len() as u64).put(out);
         self.encode(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Config::from_bytes(&reader.bytes(what)?).ok_or_else(|| reader.malformed(what))
     }
 }
@@ -141,13 +141,13 @@ wire_struct!(Transacted { revision, results });
 
 /// Only leaders of groups send pages, and they are never behind.
 impl Wire for Page {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.keys.put(out, protocol);
-        self.next.put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.keys.put(out);
+        self.next.put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        let (keys, next) = Wire::read(reader, what, protocol)?;
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let (keys, next) = Wire::read(reader, what)?;
         let served = None;
         Ok(Page { keys, next, served })
     }
@@ -162,9 +162,9 @@ wire_enum!(LineResult {
 });
 
 impl Told {
-    /// Appends the encoding in which groups remember answers. It must be the same in all versions.
+    /// Appends the encoding in which groups remember answers. Disk and network use the same encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out, GROUPS_SINCE);
+        self.put(out);
     }
 
     /// Reads the encoding of [`Told::encode`].
@@ -172,6 +172,6 @@ impl Told {
     /// # Errors
     /// If the bytes are malformed.
     pub fn decode(reader: &mut Reader) -> Result<Told, DecodeError> {
-        Told::read(reader, "answer", GROUPS_SINCE)
+        Told::read(reader, "answer")
     }
 }

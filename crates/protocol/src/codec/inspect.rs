@@ -38,7 +38,7 @@ wire_struct!(NodeReport {
     unreached,
     hints,
     warnings,
-    copies since 11
+    copies
 });
 wire_struct!(CopiesReport {
     is_serving,
@@ -83,21 +83,21 @@ wire_struct!(Step {
 });
 
 impl Wire for Micros {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.0.put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        u32::read(reader, what, protocol).map(Micros)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        u32::read(reader, what).map(Micros)
     }
 }
 
 impl Wire for Cow<'static, str> {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.string(what).map(Cow::Owned)
     }
 }

@@ -11,30 +11,29 @@ use annulus_coordinator::{
 use annulus_ring::Bucket;
 
 use super::value::{Wire, wire_by_itself, wire_enum, wire_struct};
-use crate::handshake::PROTOCOL_MAX;
 use crate::links::{
-    CheckBasis, ClusterProgress, KnownSource, LINKS_SINCE, LinkChecks, LinkPosition, LinkProgress, LinkRecord,
-    SourceRole, StandbyLink,
+    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+    StandbyLink,
 };
 
 wire_by_itself!(Divergence, Export, Pairing);
 
 impl Wire for Origin {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.varint(what).map(Origin)
     }
 }
 
 impl Wire for LinkName {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_str().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
     }
 }
@@ -47,12 +46,12 @@ wire_enum!(MergeEffect {
 });
 
 impl Wire for Reach {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.0.put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        Wire::read(reader, what, protocol).map(Reach)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        Wire::read(reader, what).map(Reach)
     }
 }
 
@@ -170,14 +169,14 @@ wire_enum!(LinkPosition {
 
 wire_struct!(SourceCredentials { token, authority });
 
-/// Two names, as in protocol 10.
+/// Two names.
 impl Wire for Covers {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.bucket().as_bytes());
         put_bytes(out, self.source_bucket().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let (bucket, source_bucket) = (reader.string(what)?, reader.string(what)?);
         match (Bucket::parse(&bucket), Bucket::parse(&source_bucket)) {
             (Ok(bucket), Ok(source_bucket)) => Ok(Covers::Bucket { bucket, source_bucket }),
@@ -193,12 +192,12 @@ wire_struct!(Link {
     covers,
     role,
     credentials,
-    declared since 11,
-    order since 11,
-    accounts since 11,
-    standby_since since 11,
-    trusts_imports since 11,
-    role_since since 11
+    declared,
+    order,
+    accounts,
+    standby_since,
+    trusts_imports,
+    role_since
 });
 wire_struct!(LinkRecord {
     name,
@@ -232,9 +231,9 @@ wire_struct!(LinkProgress {
     is_source_restored,
     source_wall_ms,
     counts,
-    checks since 11,
-    source since 11,
-    is_part since 11
+    checks,
+    source,
+    is_part
 });
 wire_struct!(ClusterProgress {
     created,
@@ -258,34 +257,3 @@ wire_struct!(ClusterProgress {
     buckets,
     left_out
 });
-
-/// On disk, a record begins with the protocol version of its encoding. So later versions can add fields.
-macro_rules! stored {
-    ($($name:ty),+) => { $(
-        impl $name {
-            /// Appends the encoding for the disk.
-            pub fn encode(&self, out: &mut Vec<u8>) {
-                self.encode_as(PROTOCOL_MAX, out);
-            }
-
-            /// Appends the encoding that nodes of this protocol version can read.
-            pub fn encode_as(&self, protocol: u16, out: &mut Vec<u8>) {
-                protocol.put(out, PROTOCOL_MAX);
-                self.put(out, protocol);
-            }
-
-            /// Decodes a record from the disk.
-            ///
-            /// # Errors
-            /// If the bytes are not a valid record, or a later version has written them.
-            pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-                match u16::read(reader, "link", PROTOCOL_MAX)? {
-                    protocol if (LINKS_SINCE..=PROTOCOL_MAX).contains(&protocol) => Self::read(reader, "link", protocol),
-                    _ => Err(reader.malformed("version of a link")),
-                }
-            }
-        }
-    )+ };
-}
-
-stored!(LinkRecord, LinkProgress, ClusterProgress);

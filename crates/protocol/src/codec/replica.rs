@@ -1,10 +1,8 @@
 //! Encodings of reads and writes on replicas.
 
-use annulus_causality::{DecodeError, Reader};
 use annulus_coordinator::Omit;
 
-use super::value::{Wire, wire_enum, wire_struct};
-use crate::BACKUPS_SINCE;
+use super::value::{wire_enum, wire_struct};
 use crate::message::{Asks, Delta, DeltaKind, HintOffer, Known, Refusal, WireKey};
 
 wire_struct!(WireKey {
@@ -14,26 +12,13 @@ wire_struct!(WireKey {
     key
 });
 
-wire_struct!(Delta { at, dots, object, kind since 10 });
+wire_struct!(Delta { at, dots, object, kind });
 
-impl Wire for DeltaKind {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        out.push(match self {
-            DeltaKind::Merge => 1,
-            DeltaKind::Expiry if protocol >= BACKUPS_SINCE => 2,
-            DeltaKind::Write | DeltaKind::Expiry => 0,
-        });
-    }
-
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<DeltaKind, DecodeError> {
-        match reader.u8(what)? {
-            0 => Ok(DeltaKind::Write),
-            1 => Ok(DeltaKind::Merge),
-            2 if protocol >= BACKUPS_SINCE => Ok(DeltaKind::Expiry),
-            _ => Err(reader.malformed(what)),
-        }
-    }
-}
+wire_enum!(DeltaKind {
+    0 => Write,
+    1 => Merge,
+    2 => Expiry,
+});
 
 wire_struct!(HintOffer {
     sequence,
@@ -58,31 +43,11 @@ wire_enum!(Refusal {
     11 => LacksVersions,
 });
 
-/// Older nodes do not know [`Omit::Versions`], so they are asked for the whole object.
-const OMITS_VERSIONS_SINCE: u16 = 11;
-
-impl Wire for Omit {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        let (tag, digest) = match self {
-            Omit::Object { digest } => (1, digest),
-            Omit::Versions { digest } if protocol >= OMITS_VERSIONS_SINCE => (2, digest),
-            Omit::Nothing | Omit::Versions { .. } => return out.push(0),
-        };
-        out.push(tag);
-        digest.put(out, protocol);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Omit, DecodeError> {
-        match reader.u8(what)? {
-            0 => Ok(Omit::Nothing),
-            1 => u64::read(reader, what, protocol).map(|digest| Omit::Object { digest }),
-            2 if protocol >= OMITS_VERSIONS_SINCE => {
-                u64::read(reader, what, protocol).map(|digest| Omit::Versions { digest })
-            }
-            _ => Err(reader.malformed(what)),
-        }
-    }
-}
+wire_enum!(Omit {
+    0 => Nothing,
+    1 => Object { digest },
+    2 => Versions { digest },
+});
 
 wire_enum!(Asks {
     0 => Object { r },

@@ -4,9 +4,8 @@ use annulus_causality::{Count, DecodeError, Reader, put_bytes, put_u8};
 use annulus_coordinator::{Answer, Failure, Found, Outcome, Reply, Written};
 
 use super::value::{Wire, wire_enum, wire_struct};
-use crate::links::CHECKS_SINCE;
 
-/// The request parameters that [`Failure::Invalid`] can name. They are encoded as text, so later versions can add more.
+/// The request parameters that [`Failure::Invalid`] can name. They are encoded as text.
 const PARAMETERS: [&str; 24] = [
     "r",
     "w",
@@ -34,7 +33,7 @@ const PARAMETERS: [&str; 24] = [
     "atomic",
 ];
 
-/// Replaces parameter names that this version does not know.
+/// Replaces all other parameter names.
 const UNKNOWN_PARAMETER: &str = "parameter";
 
 const FOUND: u8 = 0;
@@ -44,45 +43,45 @@ const MERGED: u8 = 3;
 const NOT_MERGED: u8 = 4;
 
 impl Wire for Reply {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             Ok(Answer::Found(found)) => {
                 put_u8(out, FOUND);
-                found.put(out, protocol);
+                found.put(out);
             }
             Ok(Answer::Written(written)) => {
                 put_u8(out, WRITTEN);
-                written.put(out, protocol);
+                written.put(out);
             }
             Ok(Answer::Merged(effect)) => {
                 put_u8(out, MERGED);
-                effect.put(out, protocol);
+                effect.put(out);
             }
-            Ok(Answer::NotMerged(difference)) if protocol >= CHECKS_SINCE => {
+            Ok(Answer::NotMerged(difference)) => {
                 put_u8(out, NOT_MERGED);
-                difference.put(out, protocol);
+                difference.put(out);
             }
             Ok(_) => {
                 put_u8(out, FAILED);
                 Failure::NotReady {
                     reason: "the coordinator sent an answer that is not about a key".to_owned(),
                 }
-                .put(out, protocol);
+                .put(out);
             }
             Err(failure) => {
                 put_u8(out, FAILED);
-                failure.put(out, protocol);
+                failure.put(out);
             }
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         match reader.u8(what)? {
-            FOUND => Found::read(reader, what, protocol).map(|found| Ok(Answer::Found(found))),
-            WRITTEN => Written::read(reader, what, protocol).map(|written| Ok(Answer::Written(written))),
-            MERGED => Wire::read(reader, what, protocol).map(|effect| Ok(Answer::Merged(effect))),
-            NOT_MERGED => Wire::read(reader, what, protocol).map(|difference| Ok(Answer::NotMerged(difference))),
-            FAILED => Failure::read(reader, what, protocol).map(Err),
+            FOUND => Found::read(reader, what).map(|found| Ok(Answer::Found(found))),
+            WRITTEN => Written::read(reader, what).map(|written| Ok(Answer::Written(written))),
+            MERGED => Wire::read(reader, what).map(|effect| Ok(Answer::Merged(effect))),
+            NOT_MERGED => Wire::read(reader, what).map(|difference| Ok(Answer::NotMerged(difference))),
+            FAILED => Failure::read(reader, what).map(Err),
             _ => Err(reader.malformed(what)),
         }
     }
@@ -96,11 +95,11 @@ wire_struct!(Found {
     unconfirmed,
     n,
     seen,
-    spread since 10,
-    region since 10,
-    behind since 10,
-    parts since 11,
-    lineage since 11
+    spread,
+    region,
+    behind,
+    parts,
+    lineage
 });
 
 wire_struct!(Written {
@@ -108,12 +107,12 @@ wire_struct!(Written {
     answered,
     n,
     fallbacks,
-    unconfirmed since 10,
-    count since 10,
+    unconfirmed,
+    count,
     seen,
-    spread since 10,
-    region since 10,
-    revision since 11
+    spread,
+    region,
+    revision
 });
 
 wire_struct!(Count { value, expires });
@@ -129,7 +128,7 @@ wire_enum!(Failure {
     2 => NoSuchBucket { bucket },
     3 => BucketHoldsKeys { bucket, detail },
     4 => TooManySiblings { siblings, limit },
-    5 => ConditionFailed { etag, region since 10 },
+    5 => ConditionFailed { etag, region },
     6 => QuorumUnreachable { required, answered, n, outcome },
     7 => TimedOut { required, answered, outcome },
     8 => NotReady { reason },
@@ -164,11 +163,11 @@ wire_enum!(Failure {
 
 /// The name of a request parameter. No other message field is a static string.
 impl Wire for &'static str {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let name = reader.bytes(what)?;
         Ok(PARAMETERS
             .into_iter()

@@ -29,13 +29,13 @@ wire_struct!(KeyRequest {
     operation,
     options,
     seen,
-    idempotency since 11
+    idempotency
 });
 
 wire_struct!(Seen {
     placement,
     dots,
-    forgotten since 10
+    forgotten
 });
 
 wire_enum!(Spread {
@@ -49,7 +49,7 @@ wire_enum!(Operation {
     0 => Get,
     1 => Write { value, token, condition },
     2 => Change { change, token },
-    3 => Merge { conflicts, export, caution since 11 },
+    3 => Merge { conflicts, export, caution },
 });
 
 wire_enum!(Change {
@@ -71,42 +71,42 @@ wire_enum!(Contents {
 });
 
 impl Wire for Lineage {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         self.encode(out);
     }
 
-    fn read(reader: &mut Reader, _: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         Lineage::decode(reader)
     }
 }
 
 impl Wire for Element {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.as_bytes().put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.as_bytes().put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(reader.bytes(what)?).ok_or_else(|| reader.malformed(what))
     }
 }
 
 impl Wire for Field {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_str().as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::parse(reader.string(what)?).ok_or_else(|| reader.malformed(what))
     }
 }
 
 /// The amount added to a counter. It has a fixed length, because a varint would make negative numbers longer.
 impl Wire for NonZeroI64 {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.get().to_le_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::new(i64::from_le_bytes(fixed(reader, what)?)).ok_or_else(|| reader.malformed(what))
     }
 }
@@ -130,6 +130,6 @@ wire_struct!(Options {
     durability,
     timeout,
     ttl,
-    expires since 10,
-    is_stale since 11
+    expires,
+    is_stale
 });

@@ -12,12 +12,12 @@ use bytes::Bytes;
 
 use crate::message::Refusal;
 
-/// A value in a message. `protocol` is the version that both nodes of a connection speak.
+/// A value in a message.
 pub(crate) trait Wire: Sized {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16);
+    fn put(&self, out: &mut Vec<u8>);
 
     /// Decodes a value. `what` is the field's name, for the error message.
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError>;
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError>;
 }
 
 /// An enum whose encoding starts with a tag byte.
@@ -29,57 +29,38 @@ pub(crate) trait Tagged {
 }
 
 /// Implements [`Wire`] for a struct. The fields are encoded in the order listed.
-///
-/// `field since 10` is left out of messages to nodes that speak only an earlier protocol version. In messages from them, it has its
-/// default value.
 macro_rules! wire_struct {
-    ($name:ident { $($field:ident $(since $since:literal)?),+ $(,)? }) => {
+    ($name:ident { $($field:ident),+ $(,)? }) => {
         impl $crate::codec::value::Wire for $name {
-            fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+            fn put(&self, out: &mut Vec<u8>) {
                 let Self { $($field),+ } = self;
-                $( if true $( && protocol >= $since )? {
-                    $crate::codec::value::Wire::put($field, out, protocol);
-                } )+
+                $( $crate::codec::value::Wire::put($field, out); )+
             }
 
             fn read(
                 reader: &mut annulus_causality::Reader,
                 _: &'static str,
-                protocol: u16,
             ) -> Result<Self, annulus_causality::DecodeError> {
-                $( let $field = $crate::codec::value::wire_struct!(@read reader, protocol, $field $(, $since)?); )+
+                $( let $field = $crate::codec::value::Wire::read(reader, stringify!($field))?; )+
                 Ok(Self { $($field),+ })
             }
-        }
-    };
-    (@read $reader:ident, $protocol:ident, $field:ident) => {
-        $crate::codec::value::Wire::read($reader, stringify!($field), $protocol)?
-    };
-    (@read $reader:ident, $protocol:ident, $field:ident, $since:literal) => {
-        if $protocol >= $since {
-            $crate::codec::value::wire_struct!(@read $reader, $protocol, $field)
-        } else {
-            Default::default()
         }
     };
 }
 pub(crate) use wire_struct;
 
-/// Implements [`Wire`] and [`Tagged`] for an enum, from a list of tags, variants and fields. `since` works as in [`wire_struct!`].
+/// Implements [`Wire`] and [`Tagged`] for an enum, from a list of tags, variants and fields.
 macro_rules! wire_enum {
     ($name:ident {
-        $( $tag:literal => $variant:ident $( ( $($inner:ident),+ ) )? $( { $($field:ident $(since $since:literal)?),+ } )? ),+ $(,)?
+        $( $tag:literal => $variant:ident $( ( $($inner:ident),+ ) )? $( { $($field:ident),+ } )? ),+ $(,)?
     }) => {
-        #[allow(unused_variables, reason = "variants without fields have nothing that depends on the protocol")]
         impl $crate::codec::value::Wire for $name {
-            fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+            fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $( Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )? => {
                         out.push($tag);
-                        $( $( $crate::codec::value::Wire::put($inner, out, protocol); )+ )?
-                        $( $( if true $( && protocol >= $since )? {
-                            $crate::codec::value::Wire::put($field, out, protocol);
-                        } )+ )?
+                        $( $( $crate::codec::value::Wire::put($inner, out); )+ )?
+                        $( $( $crate::codec::value::Wire::put($field, out); )+ )?
                     } )+
                 }
             }
@@ -87,12 +68,11 @@ macro_rules! wire_enum {
             fn read(
                 reader: &mut annulus_causality::Reader,
                 what: &'static str,
-                protocol: u16,
             ) -> Result<Self, annulus_causality::DecodeError> {
                 match reader.u8(what)? {
                     $( $tag => {
-                        $( $( let $inner = $crate::codec::value::Wire::read(reader, stringify!($inner), protocol)?; )+ )?
-                        $( $( let $field = $crate::codec::value::wire_struct!(@read reader, protocol, $field $(, $since)?); )+ )?
+                        $( $( let $inner = $crate::codec::value::Wire::read(reader, stringify!($inner))?; )+ )?
+                        $( $( let $field = $crate::codec::value::Wire::read(reader, stringify!($field))?; )+ )?
                         Ok(Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )?)
                     } )+
                     _ => Err(reader.malformed(what)),
@@ -117,14 +97,13 @@ pub(crate) use wire_enum;
 macro_rules! wire_by_itself {
     ($($name:ty),+ $(,)?) => { $(
         impl $crate::codec::value::Wire for $name {
-            fn put(&self, out: &mut Vec<u8>, _: u16) {
+            fn put(&self, out: &mut Vec<u8>) {
                 self.encode(out);
             }
 
             fn read(
                 reader: &mut annulus_causality::Reader,
                 _: &'static str,
-                _: u16,
             ) -> Result<Self, annulus_causality::DecodeError> {
                 Self::decode(reader)
             }
@@ -139,11 +118,11 @@ wire_by_itself!(Abridged, CausalContext, Dot, Object, Timestamp, Version);
 macro_rules! wire_varint {
     ($($name:ty),+) => { $(
         impl Wire for $name {
-            fn put(&self, out: &mut Vec<u8>, _: u16) {
+            fn put(&self, out: &mut Vec<u8>) {
                 put_varint(out, *self as u64);
             }
 
-            fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+            fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
                 Self::try_from(reader.varint(what)?).map_err(|_| reader.malformed(what))
             }
         }
@@ -153,11 +132,11 @@ macro_rules! wire_varint {
 wire_varint!(u16, u32, u64, usize);
 
 impl Wire for u8 {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_u8(out, *self);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.u8(what)
     }
 }
@@ -171,32 +150,32 @@ pub(crate) fn fixed<const N: usize>(reader: &mut Reader, what: &'static str) -> 
 
 /// A hash, so it has a fixed length: a varint would make it longer.
 impl Wire for u128 {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         fixed(reader, what).map(Self::from_le_bytes)
     }
 }
 
 /// The value of a counter. It has a fixed length, because a varint would make negative numbers longer.
 impl Wire for i128 {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.to_le_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         fixed(reader, what).map(Self::from_le_bytes)
     }
 }
 
 impl Wire for bool {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_u8(out, u8::from(*self));
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         match reader.u8(what)? {
             0 => Ok(false),
             1 => Ok(true),
@@ -206,54 +185,54 @@ impl Wire for bool {
 }
 
 impl Wire for () {
-    fn put(&self, _: &mut Vec<u8>, _: u16) {}
+    fn put(&self, _: &mut Vec<u8>) {}
 
-    fn read(_: &mut Reader, _: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(_: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         Ok(())
     }
 }
 
 impl Wire for Bytes {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.bytes(what)
     }
 }
 
 impl Wire for String {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.as_bytes());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.string(what)
     }
 }
 
 /// Nanoseconds, as a varint.
 impl Wire for Instant {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.nanos());
     }
 
-    fn read(reader: &mut Reader, what: &'static str, _: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         reader.varint(what).map(Self::from_nanos)
     }
 }
 
 /// Whole seconds, then the remaining nanoseconds.
 impl Wire for Duration {
-    fn put(&self, out: &mut Vec<u8>, _: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.as_secs());
         put_varint(out, u64::from(self.subsec_nanos()));
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let seconds = reader.varint(what)?;
-        match u32::read(reader, what, protocol)? {
+        match u32::read(reader, what)? {
             nanos @ 0..1_000_000_000 => Ok(Self::new(seconds, nanos)),
             _ => Err(reader.malformed(what)),
         }
@@ -261,39 +240,39 @@ impl Wire for Duration {
 }
 
 impl<T: Wire> Wire for Box<T> {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        (**self).put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        (**self).put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        T::read(reader, what, protocol).map(Box::new)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        T::read(reader, what).map(Box::new)
     }
 }
 
 impl<T: Wire> Wire for Arc<T> {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        (**self).put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        (**self).put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        T::read(reader, what, protocol).map(Arc::new)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        T::read(reader, what).map(Arc::new)
     }
 }
 
 impl<T: Wire> Wire for Option<T> {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             None => put_u8(out, 0),
             Some(value) => {
                 put_u8(out, 1);
-                value.put(out, protocol);
+                value.put(out);
             }
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        if bool::read(reader, what, protocol)? {
-            T::read(reader, what, protocol).map(Some)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        if bool::read(reader, what)? {
+            T::read(reader, what).map(Some)
         } else {
             Ok(None)
         }
@@ -302,53 +281,53 @@ impl<T: Wire> Wire for Option<T> {
 
 /// A replica's answer. Answers to clients have their own encoding, see [`annulus_coordinator::Reply`].
 impl<T: Wire> Wire for Result<T, Refusal> {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
             Ok(value) => {
                 put_u8(out, 0);
-                value.put(out, protocol);
+                value.put(out);
             }
             Err(refusal) => {
                 put_u8(out, 1);
-                refusal.put(out, protocol);
+                refusal.put(out);
             }
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        if bool::read(reader, what, protocol)? {
-            Refusal::read(reader, what, protocol).map(Err)
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        if bool::read(reader, what)? {
+            Refusal::read(reader, what).map(Err)
         } else {
-            T::read(reader, what, protocol).map(Ok)
+            T::read(reader, what).map(Ok)
         }
     }
 }
 
 impl<A: Wire, B: Wire> Wire for (A, B) {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
-        self.0.put(out, protocol);
-        self.1.put(out, protocol);
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
-        Ok((A::read(reader, what, protocol)?, B::read(reader, what, protocol)?))
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        Ok((A::read(reader, what)?, B::read(reader, what)?))
     }
 }
 
 impl<T: Wire> Wire for Vec<T> {
-    fn put(&self, out: &mut Vec<u8>, protocol: u16) {
+    fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
         for item in self {
-            item.put(out, protocol);
+            item.put(out);
         }
     }
 
-    fn read(reader: &mut Reader, what: &'static str, protocol: u16) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let count = reader.count(1, what)?;
         // Do not trust `count`: an item can need more bytes in memory than in the frame.
         let mut items = Self::with_capacity(count.min(reader.remaining() / size_of::<T>().max(1)));
         for _ in 0..count {
-            items.push(T::read(reader, what, protocol)?);
+            items.push(T::read(reader, what)?);
         }
         Ok(items)
     }

@@ -1,12 +1,11 @@
-//! Compares all encodings with golden files. If an encoding must change, increase [`PROTOCOL_MAX`] and run the tests with
-//! `UPDATE_GOLDEN=1` to write the files of the new version.
+//! Compares all encodings with golden files. If an encoding must change, raise `PROTOCOL`, unless that was done since the last
+//! release. Then run the tests with `UPDATE_GOLDEN=1`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use annulus_causality::{Actor, CausalContext, TokenKey};
-use annulus_membership::Hello;
-use annulus_protocol::{Handshake, Message, Opening, PROTOCOL_MAX, PROTOCOL_MIN, Refused, append_frame};
+use annulus_protocol::{Message, Opening, Refused, append_frame};
 use annulus_ring::Ring;
 
 use crate::messages::encoded;
@@ -31,6 +30,12 @@ pub(crate) fn seed(target: &str, name: &str) -> PathBuf {
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";
     bytes.chunks(BYTES_A_LINE).map(line).collect()
+}
+
+pub(crate) fn bytes_of(name: &str) -> Vec<u8> {
+    let digits = fs::read_to_string(golden(name)).unwrap().replace('\n', "");
+    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+    (0..digits.len()).step_by(2).map(byte).collect()
 }
 
 pub(crate) fn assert_golden(path: &Path, expected: &[u8]) {
@@ -63,24 +68,12 @@ fn every_message_has_a_sample() {
     assert_eq!(sampled, Message::kinds());
 }
 
-/// Nodes of the previous release must understand this build, so the files of earlier versions never change.
 #[test]
-fn messages_match_the_golden_files_of_each_version() {
-    let versions = PROTOCOL_MIN..=PROTOCOL_MAX;
-    for (protocol, message) in
-        versions.flat_map(|protocol| samples::messages().into_iter().map(move |message| (protocol, message)))
-    {
-        let mut bytes = Vec::new();
-        message.encode(&mut bytes, protocol);
-        let path = golden(&format!("{protocol}/{}", message.kind()));
-        assert_golden(&path, hex(&bytes).as_bytes());
-        let read = Message::decode(bytes.clone().into(), protocol).unwrap();
-        if protocol == PROTOCOL_MAX {
-            assert_eq!(read, message);
-        }
-        let mut again = Vec::new();
-        read.encode(&mut again, protocol);
-        assert_eq!(again, bytes, "{protocol}/{}", message.kind());
+fn messages_match_the_golden_files() {
+    for message in samples::messages() {
+        let bytes = encoded(&message);
+        assert_golden(&golden(&format!("messages/{}", message.kind())), hex(&bytes).as_bytes());
+        assert_eq!(Message::decode(bytes), Ok(message));
     }
 }
 
@@ -96,22 +89,6 @@ fn handshakes_match_the_golden_files() {
     );
 }
 
-/// Nodes of protocol 9 do not say whom their hello is for.
-#[test]
-fn the_hello_of_protocol_9_is_understood() {
-    let text = fs::read_to_string(golden("Hello9")).unwrap();
-    let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-    let mut handshake = Handshake::new();
-    let bytes: Vec<u8> = digits.chunks(2).map(byte).collect();
-    handshake.space().extend_from_slice(&bytes);
-    let expected = Hello {
-        to: None,
-        ..samples::hello()
-    };
-    assert_eq!(handshake.opening(), Ok(Some(Opening::Hello(expected))));
-}
-
 #[test]
 fn frames_match_the_golden_file() {
     let mut out = Vec::new();
@@ -125,7 +102,7 @@ fn fuzz_seeds_are_up_to_date() {
     let mut frames = vec![16];
     for message in samples::messages() {
         assert_golden(&seed("message", message.kind()), &encoded(&message));
-        append_frame(&mut frames, |payload| message.encode(payload, PROTOCOL_MAX)).unwrap();
+        append_frame(&mut frames, |payload| message.encode(payload)).unwrap();
     }
     assert_golden(
         &seed("message", "entry-config"),

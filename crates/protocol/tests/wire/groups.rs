@@ -11,7 +11,7 @@ use annulus_coordinator::{
     Action, Condition, Failure, Idempotency, Line, LineResult, ListRequest, NewValue, Options, Outcome, Page,
     Transacted, Transaction,
 };
-use annulus_protocol::{Ask, Claim, GroupMessage, Leads, Message, Orphan, PROTOCOL_MAX, Successor, Told, Wish};
+use annulus_protocol::{Ask, Claim, GroupMessage, Leads, Message, Orphan, Successor, Told, Wish};
 use annulus_ring::{Group, Placement};
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -224,12 +224,12 @@ fn the_other_wishes_match_the_golden_files() {
     };
     let list = Wish::List { groups: groups(), page };
     for (name, wish) in [("Stale", stale), ("List", list), ("Dots", dots)] {
-        let path = golden(&format!("{PROTOCOL_MAX}/Ask{name}"));
+        let path = golden(&format!("messages/Ask{name}"));
         assert_golden(&path, hex(&encoded(&asking(wish))).as_bytes());
     }
 }
 
-/// A node reads the answers that an earlier release has remembered, so these files never change.
+/// Groups store these answers, so these files never change.
 #[test]
 fn remembered_answers_match_the_golden_files() {
     let page = Page {
@@ -275,7 +275,7 @@ fn eventual_groups_and_replicas_with_two_roles_are_rejected() {
     eventual.claims[0].group.placement = GROUP.placement.eventual();
     twice.orphans[0].config.learners = joint_config().voters;
     for leads in [eventual, twice] {
-        assert!(Message::decode(encoded(&Message::Leads(leads)), PROTOCOL_MAX).is_err());
+        assert!(Message::decode(encoded(&Message::Leads(leads))).is_err());
     }
 }
 

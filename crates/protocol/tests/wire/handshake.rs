@@ -1,9 +1,8 @@
 //! Tests of the handshake.
 
-use annulus_membership::Hello;
 use annulus_protocol::{
     FrameError, Handshake, HandshakeError, MAGIC, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_REASON_BYTES, Opening,
-    PROTOCOL_MAX, PROTOCOL_MIN, Refused, append_frame, negotiate,
+    Refused, append_frame,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -21,14 +20,6 @@ fn read(bytes: &[u8]) -> Result<Option<Opening>, HandshakeError> {
     let mut handshake = Handshake::new();
     handshake.space().extend_from_slice(bytes);
     handshake.opening()
-}
-
-fn speaking(protocol_min: u16, protocol_max: u16) -> Hello {
-    Hello {
-        protocol_min,
-        protocol_max,
-        ..samples::hello()
-    }
 }
 
 proptest! {
@@ -67,14 +58,6 @@ proptest! {
         }
     }
 
-    #[test]
-    fn both_sides_choose_the_same_version(a in hello(), b in hello()) {
-        let common = (a.protocol_min..=a.protocol_max).rev().find(|version| {
-            (b.protocol_min..=b.protocol_max).contains(version)
-        });
-        prop_assert_eq!(negotiate(&a, &b).ok(), common);
-        prop_assert_eq!(negotiate(&b, &a).ok(), common);
-    }
 
     #[test]
     fn random_bytes_are_rejected(bytes in vec(any::<u8>(), 1..100)) {
@@ -92,18 +75,18 @@ proptest! {
 }
 
 #[test]
-fn equal_versions_are_compatible() {
-    let mine = speaking(PROTOCOL_MIN, PROTOCOL_MAX);
-    assert_eq!(negotiate(&mine, &mine), Ok(PROTOCOL_MAX));
-}
-
-#[test]
-fn incompatible_versions_are_refused_with_a_reason() {
-    let refused = negotiate(&speaking(1, 2), &speaking(3, 4)).unwrap_err();
-    assert_eq!(
-        refused.reason(),
-        "no common protocol version: n1 supports 1 to 2, n1 supports 3 to 4; upgrade the older node",
-    );
+fn a_hello_of_another_protocol_is_refused_with_the_upgrade_step() {
+    for (oldest, newest) in [(9, 11), (13, 13)] {
+        let mut bytes = MAGIC.to_vec();
+        append_frame(&mut bytes, |frame| frame.extend([0, oldest, newest, 0xff])).unwrap();
+        let error = read(&bytes).unwrap_err();
+        assert_eq!(error, HandshakeError::OtherProtocol { theirs: newest.into() });
+        assert!(
+            Refused::new(error.to_string())
+                .reason()
+                .ends_with(annulus_coordinator::UPGRADE_STEP)
+        );
+    }
 }
 
 #[test]
@@ -138,17 +121,6 @@ fn a_too_long_hello_is_not_sent() {
     let mut out = b"before".to_vec();
     assert!(Opening::Hello(hello).append(&mut out).is_err());
     assert_eq!(out, b"before");
-}
-
-#[test]
-fn fields_appended_by_later_versions_are_ignored() {
-    let opening = Opening::Hello(samples::hello());
-    let mut payload = opened(&opening)[MAGIC.len() + annulus_protocol::FRAME_HEADER_BYTES..].to_vec();
-    // They cannot leave out the machine. The empty text means none.
-    payload.extend(b"\0of version 2");
-    let mut bytes = MAGIC.to_vec();
-    append_frame(&mut bytes, |frame| frame.extend_from_slice(&payload)).unwrap();
-    assert_eq!(read(&bytes), Ok(Some(opening)));
 }
 
 #[test]

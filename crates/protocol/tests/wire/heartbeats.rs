@@ -1,7 +1,7 @@
 //! Tests of the heartbeats between regions.
 
 use annulus_causality::Instant;
-use annulus_protocol::{FrameReader, HEARTBEATS_SINCE, Heartbeat, MAX_HEARTBEAT_BYTES, Message, PROTOCOL_MIN};
+use annulus_protocol::{FrameReader, Heartbeat, MAX_HEARTBEAT_BYTES, Message};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -36,9 +36,8 @@ proptest! {
     }
 }
 
-/// The encoding is fixed. A later version may only append fields.
 #[test]
-fn the_encoding_never_changes() {
+fn a_heartbeat_is_three_numbers() {
     let heartbeat = Heartbeat {
         incarnation: 300,
         clock: Instant::from_nanos(1),
@@ -48,6 +47,5 @@ fn the_encoding_never_changes() {
     heartbeat.append(&mut out).unwrap();
     assert_eq!(out[12..], [0xac, 0x02, 1, 2]);
     let longer = Bytes::from_static(&[0xac, 0x02, 1, 2, 3]);
-    assert_eq!(Heartbeat::decode(longer), Ok(heartbeat));
-    const { assert!(HEARTBEATS_SINCE > PROTOCOL_MIN) };
+    assert!(Heartbeat::decode(longer).is_err());
 }

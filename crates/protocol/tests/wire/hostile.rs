@@ -1,7 +1,7 @@
 //! Decoding random and damaged bytes must not panic, and must use little memory.
 
 use allocation_counter::measure;
-use annulus_protocol::{Handshake, Message, PROTOCOL_MAX};
+use annulus_protocol::{Handshake, Message};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -19,7 +19,7 @@ const FIXED_BYTES: u64 = 1024;
 fn decoding_costs_no_more_than(frame: Bytes) -> Result<(), TestCaseError> {
     let length = frame.len() as u64;
     let cost = measure(|| {
-        if let Ok(message) = Message::decode(frame, PROTOCOL_MAX) {
+        if let Ok(message) = Message::decode(frame) {
             drop(message);
         }
     });
@@ -99,8 +99,8 @@ proptest! {
         damages in vec((any::<proptest::sample::Index>(), damage()), 1..4),
     ) {
         let frame = damaged(encoded(&message).to_vec(), &damages);
-        if let Ok(read) = Message::decode(frame.into(), PROTOCOL_MAX) {
-            prop_assert_eq!(Message::decode(encoded(&read), PROTOCOL_MAX), Ok(read));
+        if let Ok(read) = Message::decode(frame.into()) {
+            prop_assert_eq!(Message::decode(encoded(&read)), Ok(read));
         }
     }
 
@@ -129,6 +129,6 @@ fn a_large_count_uses_no_more_memory_than_the_frame() {
     frame.extend(std::iter::repeat_n(0, 1 << 20));
     let length = frame.len() as u64;
     let frame = Bytes::from(frame);
-    let cost = measure(|| assert!(Message::decode(frame, PROTOCOL_MAX).is_err()));
+    let cost = measure(|| assert!(Message::decode(frame).is_err()));
     assert!(cost.bytes_max <= length, "{} bytes for {length}", cost.bytes_max);
 }

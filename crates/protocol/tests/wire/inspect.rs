@@ -98,7 +98,7 @@ fn about_node(number: u64, text: &str) -> Finding {
             bytes: number,
         }],
         warnings: vec![text.to_owned()],
-        copies: Some(CopiesReport {
+        copies: CopiesReport {
             is_serving: true,
             impaired: vec![ImpairedCopy {
                 partition: Partitions::new(64).unwrap().id(Placement::anywhere(3), 17),
@@ -108,7 +108,7 @@ fn about_node(number: u64, text: &str) -> Finding {
                 coordinates_sloppy: false,
             }],
             has_more: false,
-        }),
+        },
     }))
 }
 

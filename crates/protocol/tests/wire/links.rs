@@ -12,15 +12,15 @@ use annulus_coordinator::{
     SourceLink, Verified,
 };
 use annulus_protocol::{
-    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Message,
-    PROTOCOL_MAX, SourceRole, StandbyLink,
+    BucketRecord, CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord,
+    Message, SourceRole, StandbyLink,
 };
 use annulus_ring::{Bucket, Key, NodeId};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use crate::golden::{assert_golden, golden, hex, seed};
+use crate::golden::{assert_golden, bytes_of, golden, hex, seed};
 use crate::strategies::{bucket, bytes, node, number, text};
 
 pub(crate) const LOSSES: Losses = Losses {
@@ -326,73 +326,23 @@ fn export() -> Export {
         .export(ConflictPolicy::Siblings, own, receiver)
 }
 
-/// Clusters are upgraded independently, so these files never change.
 #[test]
 fn the_bodies_between_clusters_match_their_golden_files() {
-    let key = Key::parse("eve").unwrap();
-    let request = FollowRequest {
+    let request = |asked| FollowRequest {
         bucket: carts(),
         receiver: Origin(2),
         since: Some("token".to_owned()),
         held: HeldKeys {
-            keys: vec![key.clone()],
-            until: Some("fay".into()),
-            asked: Asked::All,
-        },
-        limit: 300,
-        wait: Duration::from_secs(2),
-        follower: None,
-    };
-    let page = FollowedPage {
-        keys: vec![(key, export())],
-        token: "next".to_owned(),
-        next_key: Some("fay".into()),
-        has_more: true,
-        waited: Duration::from_millis(7),
-    };
-    let mut bodies = vec![("request", request.encode())];
-    assert_eq!(FollowRequest::decode(carts(), request.encode().into()), Ok(request));
-    for (name, page) in [
-        ("page", Ok(page)),
-        ("copy-again", Err(NoPage::CopyAgain)),
-        ("restored", Err(NoPage::Restored)),
-    ] {
-        let followed = Followed {
-            cluster: "ab".repeat(16),
-            wall_ms: 1_700_000_000_000,
-            conflicts: ConflictPolicy::Set,
-            is_promoted: true,
-            is_behind: false,
-            witnessed: Some("seen".to_owned()),
-            page,
-            facts: None,
-        };
-        bodies.push((name, followed.encode()));
-        assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
-    }
-    for (name, body) in bodies {
-        assert_golden(&golden(&format!("follow-1/{name}")), hex(&body).as_bytes());
-        assert_golden(&seed("follow", name), &body);
-    }
-}
-
-#[test]
-fn the_second_version_of_these_bodies_matches_its_golden_files() {
-    let request = |asked| FollowRequest {
-        bucket: carts(),
-        receiver: Origin(2),
-        since: None,
-        held: HeldKeys {
             keys: ["eve", "everett"].map(|key| Key::parse(key).unwrap()).into(),
-            until: None,
+            until: Some("fay".into()),
             asked,
         },
         limit: 300,
-        wait: Duration::ZERO,
-        follower: Some(Follower {
+        wait: Duration::from_secs(2),
+        follower: Follower {
             checked_loss: 20,
             barrier: Some("ends".to_owned()),
-        }),
+        },
     };
     let mut bodies = Vec::new();
     for (name, asked) in [
@@ -402,22 +352,18 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
         ("ends", Asked::Ends),
     ] {
         let request = request(asked);
-        let first = request.clone().in_first_version();
-        assert!(first.encode().starts_with(b"annulus-follow-1"));
         bodies.push((name, request.encode()));
-        for request in [request, first] {
-            assert_eq!(FollowRequest::decode(carts(), request.encode().into()), Ok(request));
-        }
+        assert_eq!(FollowRequest::decode(carts(), request.encode().into()), Ok(request));
     }
-    let followed = Followed {
+    let followed = |page| Followed {
         cluster: "ab".repeat(16),
         wall_ms: 1_700_000_000_000,
         conflicts: ConflictPolicy::Set,
-        is_promoted: false,
+        is_promoted: true,
         is_behind: false,
-        witnessed: None,
-        page: Err(NoPage::CopyAgain),
-        facts: Some(SourceFacts {
+        witnessed: Some("seen".to_owned()),
+        page,
+        facts: SourceFacts {
             origin: Origin(1),
             losses: LOSSES,
             is_declared: true,
@@ -434,26 +380,83 @@ fn the_second_version_of_these_bodies_matches_its_golden_files() {
             is_unanimous: false,
             barrier: Barrier::Passed,
             may_lack_links: true,
-        }),
+        },
     };
-    bodies.push(("facts", followed.encode()));
-    assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
+    let page = FollowedPage {
+        keys: vec![(Key::parse("eve").unwrap(), export())],
+        token: "next".to_owned(),
+        next_key: Some("fay".into()),
+        has_more: true,
+        waited: Duration::from_millis(7),
+    };
+    for (name, page) in [
+        ("page", Ok(page)),
+        ("copy-again", Err(NoPage::CopyAgain)),
+        ("restored", Err(NoPage::Restored)),
+    ] {
+        let followed = followed(page);
+        bodies.push((name, followed.encode()));
+        assert_eq!(Followed::decode(followed.encode().into()), Ok(followed));
+    }
     for (name, body) in bodies {
-        assert_golden(&golden(&format!("follow-2/{name}")), hex(&body).as_bytes());
+        assert_golden(&golden(&format!("follow/{name}")), hex(&body).as_bytes());
         assert_golden(&seed("follow", name), &body);
     }
 }
 
 #[test]
-fn a_stored_link_of_a_later_version_is_refused() {
+fn a_stored_link_of_an_unknown_form_is_refused() {
     let mut stored = Vec::new();
     record().encode(&mut stored);
     assert_eq!(
         LinkRecord::decode(&mut Reader::new(stored.clone().into())),
         Ok(record())
     );
-    stored[0] = PROTOCOL_MAX as u8 + 1;
+    stored[0] = 12;
     assert!(LinkRecord::decode(&mut Reader::new(stored.into())).is_err());
+}
+
+#[test]
+fn the_short_records_of_data_format_5_are_read() {
+    let whole = record().link.unwrap();
+    let link = Some(Link {
+        role_since: 0,
+        standby_since: None,
+        declared: 0,
+        order: None,
+        ..whole
+    });
+    let reader = |name| Reader::new(bytes_of(name).into());
+    assert_eq!(
+        LinkRecord::decode(&mut reader("short/link")),
+        Ok(LinkRecord { link, ..record() })
+    );
+    let (checks, source, is_part) = Default::default();
+    let expected = LinkProgress {
+        checks,
+        source,
+        is_part,
+        ..progress()
+    };
+    assert_eq!(LinkProgress::decode(&mut reader("short/progress")), Ok(expected));
+}
+
+#[test]
+fn declarations_are_read_in_both_stored_forms() {
+    let whole = crate::samples::record();
+    let mut stored = bytes_of("short/declaration");
+    whole.encode(&mut stored);
+    let reader = &mut Reader::new(stored.into());
+    let (eras, placed, authored, lacks_keys) = Default::default();
+    let short = BucketRecord {
+        eras,
+        placed,
+        authored,
+        lacks_keys,
+        ..whole.clone()
+    };
+    assert_eq!(BucketRecord::decode(reader), Ok(short));
+    assert_eq!(BucketRecord::decode(reader), Ok(whole));
 }
 
 pub(crate) fn lineage() -> impl Strategy<Value = Lineage> {

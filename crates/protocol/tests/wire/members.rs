@@ -13,29 +13,24 @@ use proptest::prelude::*;
 use crate::strategies::{bytes, instant, node, number, record, text, timestamp};
 
 pub(crate) fn hello() -> impl Strategy<Value = Hello> {
-    let versions = (any::<u16>(), any::<u16>()).prop_map(|(a, b)| (a.min(b), a.max(b)));
     (
-        versions,
         option::of(cluster_id()),
         member_record(),
         option::of(1..=u64::MAX),
         option::of((1..=u64::MAX, any::<u64>())),
         instant(),
-        option::of((any::<u64>(), timestamp(), option::of((member_record(), any::<bool>())))),
+        (any::<u64>(), timestamp()),
+        option::of((member_record(), any::<bool>())),
     )
         .prop_map(
-            |((protocol_min, protocol_max), cluster, record, seen, witnessed, clock, wall)| Hello {
-                protocol_min,
-                protocol_max,
+            |(cluster, record, seen, witnessed, clock, (millis, last_stamp), to)| Hello {
                 cluster,
                 record,
                 seen,
                 witnessed: witnessed.map(|(incarnation, batch)| Witnessed { incarnation, batch }),
                 clock,
-                wall: wall
-                    .as_ref()
-                    .map(|&(millis, last_stamp, _)| WallClock { millis, last_stamp }),
-                to: wall.and_then(|(_, _, to)| to).map(|(record, is_in_ring)| Addressee {
+                wall: WallClock { millis, last_stamp },
+                to: to.map(|(record, is_in_ring)| Addressee {
                     name: record.member.name,
                     is_in_ring,
                 }),
@@ -51,7 +46,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
             gossip(),
             vec(node(), 0..3),
             any::<u64>(),
-            any::<Option<bool>>(),
+            any::<bool>(),
             any::<bool>(),
             option::of(region_report().prop_map(Box::new)),
             any::<u64>(),

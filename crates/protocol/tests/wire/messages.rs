@@ -2,7 +2,7 @@
 
 use allocation_counter::measure;
 use annulus_coordinator::{Answer, Failure};
-use annulus_protocol::{Message, MessageError, PROTOCOL_MAX};
+use annulus_protocol::{Message, MessageError};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -11,34 +11,34 @@ use crate::strategies::message;
 
 pub(crate) fn encoded(message: &Message) -> Bytes {
     let mut out = Vec::new();
-    message.encode(&mut out, PROTOCOL_MAX);
+    message.encode(&mut out);
     out.into()
 }
 
 proptest! {
     #[test]
     fn decoding_an_encoded_message_gives_the_same_message(message in message()) {
-        prop_assert_eq!(Message::decode(encoded(&message), PROTOCOL_MAX), Ok(message));
+        prop_assert_eq!(Message::decode(encoded(&message)), Ok(message));
     }
 
     #[test]
     fn truncated_messages_are_rejected(message in message(), cut in any::<proptest::sample::Index>()) {
         let whole = encoded(&message);
         let part = whole.slice(..cut.index(whole.len()));
-        prop_assert!(Message::decode(part, PROTOCOL_MAX).is_err());
+        prop_assert!(Message::decode(part).is_err());
     }
 
     #[test]
     fn trailing_bytes_are_rejected(message in message(), more in any::<u8>()) {
         let mut bytes = encoded(&message).to_vec();
         bytes.push(more);
-        prop_assert!(Message::decode(bytes.into(), PROTOCOL_MAX).is_err());
+        prop_assert!(Message::decode(bytes.into()).is_err());
     }
 
     #[test]
     fn encoding_appends_to_the_output(message in message(), before in any::<[u8; 4]>()) {
         let mut out = before.to_vec();
-        message.encode(&mut out, PROTOCOL_MAX);
+        message.encode(&mut out);
         prop_assert_eq!(&out[..4], &before);
         prop_assert_eq!(&out[4..], &encoded(&message));
     }
@@ -46,7 +46,7 @@ proptest! {
 
 #[test]
 fn unknown_tags_are_rejected() {
-    let error = Message::decode(Bytes::from_static(&[0xee, 1, 2]), PROTOCOL_MAX).unwrap_err();
+    let error = Message::decode(Bytes::from_static(&[0xee, 1, 2])).unwrap_err();
     assert_eq!(error, MessageError::UnknownTag { tag: 0xee });
     assert_eq!(error.to_string(), "unknown message tag 238");
 }
@@ -54,14 +54,14 @@ fn unknown_tags_are_rejected() {
 #[test]
 fn an_empty_frame_is_rejected() {
     assert_eq!(
-        Message::decode(Bytes::new(), PROTOCOL_MAX).unwrap_err().to_string(),
+        Message::decode(Bytes::new()).unwrap_err().to_string(),
         "truncated message at byte 0"
     );
 }
 
 #[test]
 fn the_error_names_the_field() {
-    let error = Message::decode(Bytes::from_static(&[5]), PROTOCOL_MAX).unwrap_err();
+    let error = Message::decode(Bytes::from_static(&[5])).unwrap_err();
     assert_eq!(error.to_string(), "truncated request at byte 1");
 }
 
@@ -69,7 +69,7 @@ fn the_error_names_the_field() {
 fn encoding_allocates_nothing() {
     let mut out = Vec::with_capacity(64 << 10);
     for message in samples::messages() {
-        let cost = measure(|| message.encode(&mut out, PROTOCOL_MAX));
+        let cost = measure(|| message.encode(&mut out));
         assert_eq!(cost.count_total, 0, "{}", message.kind());
     }
 }
@@ -77,7 +77,7 @@ fn encoding_allocates_nothing() {
 #[test]
 fn decoded_values_are_slices_of_the_frame() {
     let frame = encoded(&Message::Topology(Bytes::from_static(b"a ring")));
-    let Ok(Message::Topology(ring)) = Message::decode(frame.clone(), PROTOCOL_MAX) else {
+    let Ok(Message::Topology(ring)) = Message::decode(frame.clone()) else {
         panic!("a ring was encoded")
     };
     assert_eq!(ring.as_ptr(), frame[2..].as_ptr());
@@ -98,11 +98,11 @@ fn a_failure_with_an_unknown_parameter_can_be_decoded() {
         }
     };
     assert_eq!(
-        Message::decode(encoded(&invalid("max_siblings")), PROTOCOL_MAX),
+        Message::decode(encoded(&invalid("max_siblings"))),
         Ok(invalid("max_siblings"))
     );
     assert_eq!(
-        Message::decode(encoded(&invalid("of a later version")), PROTOCOL_MAX),
+        Message::decode(encoded(&invalid("of a later version"))),
         Ok(invalid("parameter"))
     );
 }
@@ -118,7 +118,7 @@ fn an_answer_that_is_not_about_a_key_becomes_a_failure() {
     let Ok(Message::Forwarded {
         reply: Some(Err(Failure::NotReady { .. })),
         ..
-    }) = Message::decode(encoded(&message), PROTOCOL_MAX)
+    }) = Message::decode(encoded(&message))
     else {
         panic!("the answer should be encoded as `NotReady`")
     };

@@ -2,8 +2,7 @@
 
 use allocation_counter::measure;
 use annulus_protocol::{
-    FrameError, FrameReader, MAX_FRAME_BYTES, MAX_PART_BYTES, Message, PACKED_SINCE, PROTOCOL_MIN, Packer, Unpacker,
-    append_frame,
+    FrameError, FrameReader, MAX_FRAME_BYTES, MAX_PART_BYTES, Message, Packer, Unpacker, append_frame,
 };
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -103,7 +102,6 @@ fn a_packer_rests_while_compressing_saves_nothing() {
 #[test]
 fn no_message_looks_packed() {
     assert!(Message::kinds().iter().all(|(tag, _)| *tag < 0xff));
-    const { assert!(PACKED_SINCE > PROTOCOL_MIN) };
 }
 
 #[test]

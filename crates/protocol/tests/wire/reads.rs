@@ -4,7 +4,6 @@ use annulus_coordinator::Omit;
 use annulus_protocol::{Asks, Known, Message, PeerRead};
 use proptest::prelude::*;
 
-use crate::samples;
 use crate::strategies::{instant, number, object, result, wire_key};
 
 fn omit() -> impl Strategy<Value = Omit> {
@@ -43,21 +42,4 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         ),
         (number(), result(known)).prop_map(|(request, result)| Message::ReadDone { request, result }),
     ]
-}
-
-#[test]
-fn protocol_10_is_asked_for_its_whole_object_before_a_write() {
-    let read = samples::messages().into_iter().find_map(|message| match message {
-        Message::Read(read) => Some(read),
-        _ => None,
-    });
-    let with = |omit| {
-        Message::Read(PeerRead {
-            omit,
-            ..read.clone().unwrap()
-        })
-    };
-    let mut out = Vec::new();
-    with(Omit::Versions { digest: 7 }).encode(&mut out, 10);
-    assert_eq!(Message::decode(out.into(), 10), Ok(with(Omit::Nothing)));
 }

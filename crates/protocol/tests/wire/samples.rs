@@ -79,7 +79,7 @@ fn delta() -> Delta {
     }
 }
 
-fn record() -> BucketRecord {
+pub(crate) fn record() -> BucketRecord {
     let config = BucketConfig {
         placement: Placement::anywhere(3),
         r: Level::Quorum,
@@ -250,7 +250,7 @@ pub(crate) fn messages() -> Vec<Message> {
             gossip: Box::new(gossip()),
             silent: vec![NodeId(7)],
             consumers_fingerprint: 0x3344,
-            is_epoch_confirmed: Some(true),
+            is_epoch_confirmed: true,
             is_full: true,
             access_fingerprint: 0x5566,
             links_fingerprint: 0x7788,
@@ -390,11 +390,11 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Hold {
             request: 300,
             bucket: bucket(),
-            rank: Some(RANK),
+            rank: RANK,
         },
         Message::Release {
             bucket: bucket(),
-            rank: Some(RANK),
+            rank: RANK,
         },
     ]);
     messages.extend(crate::access::samples());
@@ -528,8 +528,6 @@ fn caught_up() -> Message {
 
 pub(crate) fn hello() -> Hello {
     Hello {
-        protocol_min: 1,
-        protocol_max: 1,
         cluster: Some(ClusterId(*b"sixteen bytes id")),
         record: member_record(),
         seen: Some(1 << 20),
@@ -538,13 +536,13 @@ pub(crate) fn hello() -> Hello {
             batch: 70_000,
         }),
         clock: DEADLINE,
-        wall: Some(WallClock {
+        wall: WallClock {
             millis: 1_800_000_000_000,
             last_stamp: Timestamp {
                 millis: 1_800_000_000_001,
                 logical: 2,
             },
-        }),
+        },
         to: Some(Addressee {
             name: NodeName::parse("n2").unwrap(),
             is_in_ring: true,

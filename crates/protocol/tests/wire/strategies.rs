@@ -519,12 +519,8 @@ fn data() -> impl Strategy<Value = Message> {
         instant().prop_map(|sent| Message::Echo { sent }),
         instant().prop_map(|sent| Message::Echoed { sent }),
         vec(partition(), 0..3).prop_map(Message::ClocksWanted),
-        (number(), bucket(), option::of(rank())).prop_map(|(request, bucket, rank)| Message::Hold {
-            request,
-            bucket,
-            rank
-        }),
-        (bucket(), option::of(rank())).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
+        (number(), bucket(), rank()).prop_map(|(request, bucket, rank)| Message::Hold { request, bucket, rank }),
+        (bucket(), rank()).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
         (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
         (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
         crate::reads::message(),

@@ -43,6 +43,7 @@ mod read_error;
 mod region_away;
 mod reset;
 mod reshaped;
+mod restarts;
 mod restored;
 mod ring_change;
 mod slow_disk;
@@ -52,7 +53,6 @@ mod swapped_disks;
 mod thin_link;
 mod throughout;
 mod undone;
-mod upgrade;
 mod wipe;
 mod write_error;
 mod yesterday;
@@ -194,7 +194,7 @@ pub(crate) const ALL: [&dyn Fault; 62] = [
     &thin_link::ThinLink,
     &throughout::TWICE,
     &undone::Undone,
-    &upgrade::Upgrade,
+    &restarts::Restarts,
     &wipe::Wipe,
     &write_error::WriteError,
     &yesterday::Yesterday,

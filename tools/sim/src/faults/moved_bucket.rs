@@ -9,7 +9,6 @@ use annulus_coordinator::{BucketPatch, Patch, Request};
 use annulus_ring::{Bucket, Topology};
 
 use super::{Dice, Fault};
-use crate::oracles::moves;
 use crate::queue::{Nanos, SECOND};
 use crate::world::World;
 
@@ -74,10 +73,6 @@ pub(super) fn topology(world: &World, node: usize) -> Option<&Topology> {
 
 fn ask_to_move(world: &mut World, dice: &mut Dice) {
     let asked = dice.node(world);
-    // Only an upgraded node that knows of the old ones can refuse the move.
-    if moves::earlier_nodes(world).any(|earlier| earlier == asked || !world.reach_each_other(asked, earlier)) {
-        return;
-    }
     if let Some(request) = topology(world, asked).and_then(|topology| request(world, topology, dice)) {
         world.watch.moves.note_move(&request);
         world.operate(asked, request);

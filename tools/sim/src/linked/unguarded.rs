@@ -52,7 +52,7 @@ impl Guards {
     ) -> Option<BucketLink> {
         let (bucket, consumer, checked) = match request {
             SourceRequest::Page(page) => {
-                let checked = page.follower.as_ref().map(|follower| follower.checked_loss);
+                let checked = Some(page.follower.checked_loss);
                 (page.bucket.clone(), Consumer::NotAsked, checked)
             }
             SourceRequest::Confirm { bucket, .. } => (bucket.clone(), Consumer::Asked, None),
@@ -75,7 +75,7 @@ impl Guards {
             guard.consumer = guard.consumer.max(Consumer::Stored);
             return;
         };
-        let loss = followed.facts.as_ref().map(|facts| facts.losses.last);
+        let loss = Some(followed.facts.losses.last);
         if loss > guard.last_loss && matches!(guard.consumer, Consumer::Asked | Consumer::Stored) {
             guard.doubted_start = loss;
         }

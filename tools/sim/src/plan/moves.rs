@@ -26,9 +26,9 @@ impl Plan {
         for _ in 0..rng.random_range(1..=3) {
             self.add_move(&mut rng, MOVED_BUCKET);
         }
-        // At least one node must keep its disk. Plans with an upgrade are left out, because old nodes do not wait for the owner.
+        // At least one node must keep its disk.
         let losses = self.faults.iter().filter(|fault| loses(fault.fault)).count();
-        let may_lose_disk = losses + 1 < self.nodes && self.linked.is_none() && !self.has_fault("upgrade");
+        let may_lose_disk = losses + 1 < self.nodes && self.linked.is_none();
         if may_lose_disk && rng.random_bool(SHARE_OF_LATE_ENDS) {
             self.add_move(&mut rng, late_end::NAME);
         } else if may_lose_disk && rng.random_bool(SHARE_OF_DAMAGED_MOVES) {

@@ -156,8 +156,6 @@ impl Plan {
                 .map(|workload| PlacedBucket::draw(workload, (self.nodes, count), &mut rng))
                 .collect(),
         });
-        // The previous version does not know these buckets.
-        self.faults.retain(|fault| faults::ALL[fault.fault].name() != "upgrade");
         if !scope.faults.is_empty() {
             return self.lose_copies_last(&mut rng);
         }

@@ -17,8 +17,6 @@ const CONTRADICTED_WITHIN: Nanos = 2 * SECOND;
 
 #[derive(Debug, Default)]
 pub(crate) struct Harm {
-    /// Whether an operator has asked for a strong bucket. No node can go back to an earlier version then.
-    pub(crate) is_asked: bool,
     /// The nodes whose disks were lost, damaged, restored or given up.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// The nodes that have owned each group, and the fewest that it has had at once.

@@ -7,7 +7,6 @@ use annulus_ring::Placement;
 use rand::RngExt;
 
 use super::{COUNTS, Due, Strong, VALUES, harm, wire};
-use crate::oracles::moves;
 use crate::queue::{MILLISECOND, SECOND};
 use crate::world::World;
 
@@ -21,11 +20,7 @@ impl Strong {
     }
 
     pub(super) fn declare(&mut self, world: &mut World, name: &'static str) {
-        world.harm.is_asked = true;
         let node = self.rng.random_range(0..world.count());
-        if moves::misses_earlier_outsider(world, node) {
-            return self.plan_at(world, world.now + SECOND, Due::Declare(name));
-        }
         let names = world.region_names(node);
         // The regions may have lost the nodes for these copies.
         let is_placed = name == VALUES && self.healed_at.is_none_or(|at| world.now < at + 60 * SECOND);

@@ -267,7 +267,7 @@ fn totals_that_two_owners_have_stored_add_up_once_either_link_trusts_imports() {
 }
 
 #[test]
-fn an_upgrade_hides_nothing_that_an_old_node_has_merged() {
+fn an_unguarded_copy_of_data_format_5_hides_nothing() {
     let [mut old, mut importer, mut relay, mut upgraded, mut follower] = clusters(0);
     old.add(100);
     importer.import_old_archive(&old, 1);
@@ -281,23 +281,6 @@ fn an_upgrade_hides_nothing_that_an_old_node_has_merged() {
         .object;
     follower.follow(&upgraded, &link_from(&upgraded, false)).unwrap();
     assert_eq!([upgraded.value(), follower.value()], [105; 2]);
-}
-
-#[test]
-fn an_old_follower_gets_no_pair_that_readers_do_not_add_up() {
-    for import in [Node::import, Node::import_old_archive] {
-        let [mut original, mut copy, old] = clusters(0);
-        original.add(100);
-        import(&mut copy, &original, 1);
-        let [mut left, mut right] = [1, 2].map(|node| Node::new(9, node));
-        assert!(left.hear(&original) && right.hear(&copy));
-        right.add(5);
-        let is_sent = |hub: Node| {
-            let mut export = hub.object.export(ConflictPolicy::Counter, hub.cluster, old.cluster);
-            export.prepare_for_old_follower(ConflictPolicy::Counter, 0).is_ok()
-        };
-        assert_eq!([joined(&left, &right), right].map(is_sent), [false, true]);
-    }
 }
 
 #[test]

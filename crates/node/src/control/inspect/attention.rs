@@ -30,16 +30,12 @@ pub(super) struct Facts {
     pub(super) late: BTreeSet<String>,
     /// The members of the ring that this node does not reach.
     pub(super) unreached: Vec<String>,
-    /// The nodes whose version has no reports.
-    pub(super) older: Vec<String>,
     pub(super) without_quorum: usize,
     pub(super) partitions: u32,
     pub(super) machines: Vec<MachineRisk>,
     pub(super) groups: api::Groups,
     pub(super) regions: Vec<RegionView>,
     pub(super) change: Option<api::RingChangeStatus>,
-    /// The nodes for whose upgrade the change waits.
-    pub(super) to_upgrade: Vec<String>,
     pub(super) consumers: Vec<ConsumerView>,
     pub(super) links: Vec<LinkView>,
     /// The strong buckets that refuse requests because a promotion has left them without their keys.
@@ -313,14 +309,7 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
     if let Some(change) = &facts.change {
         let blockers = change.waiting_for.iter().filter(|waiting| !waiting.reachable);
         let blockers: Vec<String> = blockers.map(|waiting| waiting.node.clone()).collect();
-        if !facts.to_upgrade.is_empty() {
-            let what = format!(
-                "The change of the ring waits for the upgrade of {}.",
-                and(&facts.to_upgrade)
-            );
-            let advice = "Their version could lose the last writes of owners that leave. Upgrade them, or run `annulus ring cancel`.";
-            items.add(Warning, "ring-change-waits", &facts.to_upgrade, what, advice);
-        } else if blockers.is_empty() {
+        if blockers.is_empty() {
             let what = format!(
                 "The ring is changing: {} of {} copies have moved.",
                 change.copies_moved, change.copies
@@ -348,23 +337,16 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
     }
     let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).collect();
     let versions: Vec<_> = versions.into_iter().filter(|version| !version.is_empty()).collect();
-    let what = if !facts.older.is_empty() {
-        format!(
-            "An earlier version, which sends no reports, runs on {}.",
-            and(&facts.older)
-        )
-    } else if versions.len() > 1 {
-        format!("The nodes run different versions: {}.", and(versions))
-    } else {
-        return;
-    };
-    items.add(
-        Note,
-        "versions-differ",
-        &facts.older,
-        what,
-        "Finish the upgrade, one node after the other.",
-    );
+    if versions.len() > 1 {
+        let what = format!("The nodes run different versions: {}.", and(versions));
+        items.add(
+            Note,
+            "versions-differ",
+            &[],
+            what,
+            "Finish the upgrade, one node after the other.",
+        );
+    }
 }
 
 fn links(facts: &Facts, items: &mut Items) {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::{BucketConfig, CopiesReport, Counted, ImpairedCopy, LinkRole, Mode, NodeReport};
-use annulus_protocol::HISTORY_SINCE;
 use annulus_ring::{Bucket, NodeId, Placement, Topology};
 
 use super::serving::{Rules, State, Tally, tally};
@@ -179,8 +178,7 @@ fn state(control: &Control<'_>, topology: &Topology, reports: &BTreeMap<NodeId, 
     let (mut unknown, mut apart) = (Vec::new(), Vec::new());
     for (name, &node) in &reached {
         let report = reports.get(&node);
-        let copies = report.and_then(|report| report.copies.as_ref());
-        let copies = copies.filter(|_| node == cluster.me() || cluster.speaks(node, HISTORY_SINCE));
+        let copies = report.map(|report| &report.copies);
         let impaired = copies.map_or(&[][..], |copies| &copies.impaired[..]);
         let has_same_partitions = (impaired.iter()).all(|copy| copy.partition.is_one_of(topology.ring().partitions()));
         if copies.is_none_or(|copies| copies.has_more) || !has_same_partitions {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Load, NodeReport};
-use annulus_protocol::{Finding, INSPECT_SINCE};
+use annulus_protocol::Finding;
 use annulus_ring::{NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -21,7 +21,6 @@ use crate::control::inspect::availability::{Tallies, availability, own_copies};
 use crate::control::inspect::events::Events;
 use crate::control::inspect::history::History;
 use crate::control::links::view::link_views;
-use crate::control::ring_change::awaited::to_upgrade;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
 use crate::io::Measures;
@@ -79,13 +78,7 @@ impl Overviews {
         }
         self.joined = Some(Vec::new());
         control.store.compare_regions(control.cluster, control.outbox);
-        let members = control.cluster.shown_members().map(|(state, _)| state.record.id());
-        let peers = members.filter(|node| {
-            *node != control.cluster.me()
-                && control.cluster.is_reachable(*node)
-                && control.cluster.speaks(*node, INSPECT_SINCE)
-        });
-        let peers = peers.collect();
+        let peers = control.cluster.reachable_others();
         self.start_survey(control, requester, About::Nodes, peers, PATIENCE);
     }
 
@@ -171,7 +164,7 @@ impl Overviews {
                 .chain(cluster.kept_out_warnings())
                 .chain(cluster.fork_warning())
                 .collect(),
-            copies: Some(own_copies(control)),
+            copies: own_copies(control),
         }
     }
 }
@@ -212,11 +205,8 @@ fn overview(
         nodes,
     };
     let is_changing = cluster.topology().is_some_and(|topology| topology.change().is_some());
-    let mut older = cluster.reachable_peers();
-    older.retain(|peer| !cluster.speaks(*peer, INSPECT_SINCE));
     let facts = Facts {
         now_ms: cluster.wall_millis(),
-        older: older.into_iter().map(|peer| cluster.name_of(peer)).collect(),
         late: late.iter().map(|node| cluster.name_of(*node)).collect(),
         unreached: unreached_names(cluster),
         machines: (cluster.topology())
@@ -230,10 +220,7 @@ fn overview(
             .unwrap_or_default(),
         partitions: control.store.replica().layout().partitions().count(),
         regions: control.store.region_views(cluster),
-        change: is_changing.then(|| change_views(cluster, control.catalog, control.store).swap_remove(0)),
-        to_upgrade: (to_upgrade(cluster, control.catalog).into_iter())
-            .map(|node| cluster.name_of(node))
-            .collect(),
+        change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),
         lacking_keys: (control.catalog.buckets().declared())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulus_api as api;
 use annulus_coordinator::Answer;
-use annulus_protocol::{HISTORY_SINCE, Message, Question, SizeSample};
+use annulus_protocol::{Message, Question, SizeSample};
 use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Position};
 use annulus_storage::{Fetch, Sample};
 
@@ -123,8 +123,7 @@ pub(crate) fn estimate_sizes(control: &mut Control<'_>, requester: Requester) {
             left: SAMPLES,
         });
     let first: VecDeque<Wanted> = first.collect();
-    let mut nodes = cluster.reachable_peers();
-    nodes.retain(|peer| cluster.speaks(*peer, HISTORY_SINCE));
+    let nodes = cluster.reachable_peers();
     let all = nodes.iter().copied().chain([cluster.me()]);
     let work = SizesWork {
         wanted: all.map(|node| (node, first.clone())).collect(),
@@ -173,9 +172,7 @@ fn own_partitions(
     from: u64,
 ) -> impl Iterator<Item = PartitionId> {
     let topology = cluster.topology().filter(|_| store.readiness(cluster).is_ok());
-    let samples = |node: &&NodeId| {
-        **node == cluster.me() || (cluster.is_reachable(**node) && cluster.speaks(**node, HISTORY_SINCE))
-    };
+    let samples = |node: &&NodeId| cluster.is_reachable(**node);
     let is_mine = move |partition: &PartitionId| {
         let first = topology.and_then(|topology| topology.preference_list(*partition).owners.iter().find(samples));
         first == Some(&cluster.me()) && !store.is_recovering(*partition)

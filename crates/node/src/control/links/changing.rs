@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome, Reply};
-use annulus_protocol::{LINKS_SINCE, LinkRecord};
+use annulus_protocol::LinkRecord;
 use annulus_ring::NodeId;
 
 use crate::catalog::Record;
@@ -95,8 +95,7 @@ pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name:
         }
         // This node has never heard of the link. Those that it cannot reach may have.
         Err(Failure::NoSuchLink { .. }) if matches!(change, LinkChange::Remove) => {
-            let mut reachable = control.cluster.peers_that_speak(LINKS_SINCE);
-            reachable.insert(control.cluster.me());
+            let reachable = control.cluster.reachable_nodes().collect();
             let reply = unlinked(control, true, &reachable);
             control.reply(requester, reply);
         }

@@ -236,7 +236,7 @@ impl ClusterRunner {
             name: &self.link.name,
             link: &self.link,
             is_new: self.progress.source_cluster.is_none(),
-            theirs: Some(&inventory.links),
+            theirs: &inventory.links,
             needs_more_nodes: inventory.may_lack_links,
             has_earlier_values: &|back| {
                 let mut buckets = catalog.links().reports().of_buckets().map(|report| &report.bucket);

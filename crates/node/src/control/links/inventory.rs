@@ -64,8 +64,7 @@ impl Behaviour for Task<InventoryWork> {
 
 pub(crate) fn on_inventory_request(control: &mut Control<'_>, requester: Requester, request: InventoryRequest) {
     // A node that is cut off would say that nothing changes.
-    let has_contact = control.store.check_contact(control.cluster);
-    if let Err(failure) = has_contact.and_then(|()| control.cluster.check_all_know_cluster_links()) {
+    if let Err(failure) = control.store.check_contact(control.cluster) {
         return control.reply(requester, Err(failure));
     }
     let InventoryRequest { receiver, link, wish } = request;

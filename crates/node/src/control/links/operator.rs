@@ -58,7 +58,10 @@ impl LinkChange {
             LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
         };
         if let Some(link) = &mut link {
-            link.role_since = role_since(cluster, existing, link.role, version);
+            link.role_since = match existing {
+                Some((known, before)) if before.role == link.role => known.role_since(),
+                _ => version,
+            };
         }
         let created = match (existing, &link) {
             (Some((known, _)), Some(_)) => known.created,
@@ -87,17 +90,6 @@ impl LinkChange {
             return Err(Failure::NotReady { reason });
         }
         Ok(())
-    }
-}
-
-/// See [`Link::role_since`]. It is 0 while a node of protocol 10 may get the record, because such a node drops the field.
-fn role_since(cluster: &Cluster, existing: Option<(&LinkRecord, &Link)>, role: LinkRole, version: u64) -> u64 {
-    let was_known = existing.is_some_and(|(_, before)| before.role_since > 0);
-    let is_kept = cluster.all_nodes_surely_support_checks() || (was_known && cluster.all_nodes_support_checks());
-    match existing {
-        _ if !is_kept => 0,
-        Some((known, before)) if before.role == role => known.role_since(),
-        _ => version,
     }
 }
 
@@ -136,24 +128,12 @@ fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkR
 }
 
 fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u64) -> Result<Link, Failure> {
-    control.cluster.check_all_know_links()?;
     check_not_own_address(control.cluster, &spec.from)?;
-    match &spec.covers {
-        Covers::Bucket { bucket, .. }
-            if control
-                .catalog
-                .bucket_config(control.cluster, bucket)
-                .placement
-                .is_strong() =>
-        {
-            let bucket = bucket.as_str().to_owned();
-            return Err(Failure::StrongFollower { bucket });
-        }
-        Covers::Bucket { .. } => {}
-        Covers::Cluster => control.cluster.check_all_know_cluster_links()?,
-    }
-    if spec.trusts_imports == Some(true) {
-        check_links_can(control.cluster, "trust imports")?;
+    if let Covers::Bucket { bucket, .. } = &spec.covers
+        && control.catalog.is_declared_strong(bucket)
+    {
+        let bucket = bucket.as_str().to_owned();
+        return Err(Failure::StrongFollower { bucket });
     }
     let mut link = Link {
         from: spec.from,
@@ -233,7 +213,7 @@ fn check_order(control: &Control<'_>, name: &LinkName, task: LinkTask) -> Result
         let (parameter, detail) = ("keep", would_empty_bucket(progress));
         return Err(Failure::Invalid { parameter, detail });
     }
-    check_links_can(control.cluster, "compare keys")
+    Ok(())
 }
 
 /// Asks the source to remove the link's consumers.
@@ -258,16 +238,6 @@ pub(super) fn leave_source(control: &mut Control<'_>, name: &LinkName) -> Result
         })));
     }
     Ok(())
-}
-
-/// `ability` is what nodes of protocol 10 lack.
-fn check_links_can(cluster: &Cluster, ability: &str) -> Result<(), Failure> {
-    if cluster.all_nodes_support_checks() {
-        return Ok(());
-    }
-    let reason =
-        format!("a link can {ability} only once all nodes of this cluster run this version; upgrade the others first");
-    Err(Failure::NotReady { reason })
 }
 
 /// Under other addresses, the runner recognises this cluster by its ID.

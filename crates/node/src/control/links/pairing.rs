@@ -31,8 +31,7 @@ pub(super) struct Encounter<'a> {
     pub(super) link: &'a Link,
     /// Whether the link has never accepted an answer.
     pub(super) is_new: bool,
-    /// `None` if the source does not name its links.
-    pub(super) theirs: Option<&'a [SourceLink]>,
+    pub(super) theirs: &'a [SourceLink],
     /// Whether the node that has answered may have missed a link, and this side may have keys to lose.
     pub(super) needs_more_nodes: bool,
     /// See [`has_earlier_values`].
@@ -92,7 +91,7 @@ impl Encounter<'_> {
             .filter(|back| pairing != Some(Pairing::With(back.created)));
         let unknown = self.standbys().find(|back| !back.knows_source);
         let may_differ = unpaired.any(|back| self.may_differ(back));
-        let why = if may_differ && self.links().any(|other| other.knows_source && !other.leads_back) {
+        let why = if may_differ && self.theirs.iter().any(|other| other.knows_source && !other.leads_back) {
             HUB_MAY_DIFFER
         } else if may_differ {
             MAY_DIFFER
@@ -115,17 +114,13 @@ impl Encounter<'_> {
 
     fn is_interrupted(&self, pairing: Pairing) -> bool {
         match pairing {
-            Pairing::With(created) => self.theirs.is_some() && self.links().all(|back| back.created != created),
+            Pairing::With(created) => self.theirs.iter().all(|back| back.created != created),
             Pairing::Awaited(_) | Pairing::Removed => true,
         }
     }
 
-    fn links(&self) -> impl Iterator<Item = &SourceLink> {
-        self.theirs.into_iter().flatten()
-    }
-
     fn standbys(&self) -> impl Iterator<Item = &SourceLink> {
-        self.links().filter(|link| link.is_standby)
+        self.theirs.iter().filter(|link| link.is_standby)
     }
 
     /// The links that make the source a standby of this side.
@@ -151,7 +146,7 @@ pub(super) fn has_earlier_values(
     !pairings.any(|known| known.pairing == Pairing::With(back.created)) && links().any(has_read)
 }
 
-pub(super) fn standby_link(link: &Link, pairing: Pairing) -> StandbyLink {
+fn standby_link(link: &Link, pairing: Pairing) -> StandbyLink {
     let declared = link.declared;
     StandbyLink { pairing, declared }
 }

@@ -96,7 +96,7 @@ impl Obstacle {
                 cluster.names_of(away)
             ),
         };
-        let command = if cluster.majority_accepts_skipped_epochs() {
+        let command = if cluster.reaches_majority_of_voters() {
             "remove --lost"
         } else {
             "recover"
@@ -215,16 +215,13 @@ impl Attempt {
         let unheard = self.proposal.unheard().iter().map(|voter| NodeId(*voter));
         let mut away = members_away(cluster);
         away.extend(unheard.filter(|voter| !cluster.is_lost(*voter)));
-        // Voters of protocol 10 ignore skipped epochs, so nothing can overrule the loss. If all members answer, Paxos must run its course.
-        let must_adopt = away.is_empty() && !cluster.majority_accepts_skipped_epochs();
-        (!lost.is_empty() && !must_adopt && !planted(Mutant::StaleVoteAdopted))
-            .then_some(Obstacle::UnwantedLoss { lost, away })
+        (!lost.is_empty() && !planted(Mutant::StaleVoteAdopted)).then_some(Obstacle::UnwantedLoss { lost, away })
     }
 
     /// Replaces a topology that has an obstacle, and returns the replacement. `None` if the attempt must wait.
     ///
-    /// A member that is away may have adopted the replaced topology, so an operator must have declared all such members lost. Most voters must
-    /// also accept skipped epochs. Otherwise a voter that has lost its disk could relearn the replaced topology, and force it on the others.
+    /// A member that is away may have adopted the replaced topology, so an operator must have declared all such members lost. The
+    /// replacement skips epochs. Otherwise a voter that has lost its disk could relearn the replaced topology, and force it on the others.
     pub(super) fn overrule(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let replacement = match self.obstacle.as_ref()? {
             // No member has acted on the loss, even if a majority has accepted it. So the same ring is enough.
@@ -241,14 +238,14 @@ impl Attempt {
         Some(replacement)
     }
 
-    /// Lets the attempt's own topology outrank all votes. `None` if it keeps a member that is away, or most voters would ignore it.
+    /// Lets the attempt's own topology outrank all votes. `None` if it keeps a member that is away, or most voters cannot be reached.
     fn raise_own(&mut self, control: &mut Control<'_>) -> Option<Bytes> {
         let own = Topology::decode(&self.topology).ok()?;
         let cluster = &*control.cluster;
         let away = members_away(cluster);
         // `own` may have members that the present ring lacks.
         let answers = |member: &NodeId| cluster.is_reachable(*member) && !away.contains(member);
-        if !cluster.majority_accepts_skipped_epochs() || !own.members().iter().all(answers) {
+        if !cluster.reaches_majority_of_voters() || !own.members().iter().all(answers) {
             return None;
         }
         self.topology = encode(&outranking(control, own));

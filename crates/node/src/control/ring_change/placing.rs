@@ -181,14 +181,9 @@ fn needs_of_shape(
         || planted(Mutant::DefaultsUndoMove);
     let undoes_move = is_same_kind && !is_named && (placement.branch() > 0 || (is_strong && placement.is_definable()));
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
-    // Nodes of protocol 10 know this kind of move too.
     let is_redefinition = is_alone && has_regions && spec.regions.is_some();
     let is_movable = is_same_kind && is_named && (is_alone || !is_strong);
-    if is_movable && !is_redefinition && cluster.members_if_all_reachable().is_none() {
-        // The short way needs all nodes, and its refusal would hide why the bucket cannot move.
-        cluster.check_peers_know_moves()?;
-    }
-    let may_move = is_movable && (is_redefinition || (cluster.all_nodes_know_moves() && check_voters(cluster).is_ok()));
+    let may_move = is_movable && (is_redefinition || cluster.reaches_majority_of_voters());
     let must_move = is_redefinition
         || is_strong
         || placement.branch() > 0
@@ -274,7 +269,6 @@ fn needs_of_own_groups(
     else {
         return Ok((None, Needs::Nothing));
     };
-    cluster.check_all_know_groups()?;
     check_can_place(cluster, control.catalog, bucket, new)?;
     let next = topology.ring().with_shapes(BTreeMap::from([(new, shape)]));
     let next = topology.define(next.map_err(|error| invalid(error.to_string()))?);
@@ -331,11 +325,6 @@ fn needs_of_regions(
 ) -> Result<(Placement, Needs), Failure> {
     let cluster = &*control.cluster;
     let topology = &cluster.formed()?.topology;
-    if cluster.has_older_peers() {
-        let reason =
-            "copies can have regions only once all nodes run this version; upgrade the others first".to_owned();
-        return Err(Failure::NotReady { reason });
-    }
     let placement = placement_for(cluster, control.catalog, topology, bucket, regions)?;
     let defined = topology
         .regions_of(placement)

@@ -65,9 +65,7 @@ pub(super) fn plan_without_recovery_warning(
         return plan_accepting_loss(control, spec);
     }
     let Some(change) = topology.change() else {
-        let (next, view) = plan_from(control, topology, spec)?;
-        control.cluster.check_all_can_read(topology, &next)?;
-        return Ok((next, view));
+        return plan_from(control, topology, spec);
     };
     let only_lost = api::RingChange {
         lost: spec.lost.clone(),

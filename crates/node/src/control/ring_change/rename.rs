@@ -46,7 +46,6 @@ pub(super) fn plan_rename(
         }
         None if does_more => return Ok(None),
         Some(_) => topology.rename(&names),
-        // Earlier versions know this kind of change too.
         None => topology.begin(next.clone(), BTreeSet::new(), Moves::default()),
     };
     let begun = begun.ok_or_else(|| busy("a change is in progress"))?;

@@ -20,8 +20,7 @@ impl RingChanges {
     /// It waits while a member is away. That member may have run a recovery, which the others must not outrank.
     pub(super) fn skip_past_rivals(&mut self, control: &mut Control<'_>) {
         let cluster = &*control.cluster;
-        if cluster.has_rival_to_skip() && members_away(cluster).is_empty() && cluster.majority_accepts_skipped_epochs()
-        {
+        if cluster.has_rival_to_skip() && members_away(cluster).is_empty() && cluster.reaches_majority_of_voters() {
             self.propose_same_ring(control);
         }
     }
@@ -47,11 +46,7 @@ impl RingChanges {
         if self.attempt.is_none()
             && let Some(same) = control.cluster.topology().map(Topology::next_epoch)
         {
-            let same = if control.cluster.majority_accepts_skipped_epochs() {
-                same.above(&control.cluster.rivals(), control.rng.random())
-            } else {
-                same
-            };
+            let same = same.above(&control.cluster.rivals(), control.rng.random());
             self.propose(control, Wish::Advance(Next::Epoch), &same);
         }
     }

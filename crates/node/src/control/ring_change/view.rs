@@ -1,23 +1,22 @@
 //! Describes the changes of the ring for clients: what moves, how much has moved, and what a change waits for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use annulus_api as api;
 use annulus_ring::{Moves, NodeId, RingChange, Stage, Topology};
 
-use super::awaited::{awaited, to_upgrade, unfinished_at};
-use crate::catalog::Catalog;
+use super::awaited::{awaited, unfinished_at};
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
 /// All changes, latest first.
-pub(crate) fn change_views(cluster: &Cluster, catalog: &Catalog, store: &Store) -> Vec<api::RingChangeStatus> {
+pub(crate) fn change_views(cluster: &Cluster, store: &Store) -> Vec<api::RingChangeStatus> {
     let Some(topology) = cluster.topology() else {
         return Vec::new();
     };
     let current = topology
         .change()
-        .map(|change| current_view(cluster, catalog, store, topology, change));
+        .map(|change| current_view(cluster, store, topology, change));
     let past = topology.past().iter().rev().map(|past| {
         let state = if past.is_cancelled { "cancelled" } else { "settled" };
         view(past.id, state, past.moves, if past.is_cancelled { 0.0 } else { 1.0 })
@@ -25,24 +24,11 @@ pub(crate) fn change_views(cluster: &Cluster, catalog: &Catalog, store: &Store) 
     current.into_iter().chain(past).collect()
 }
 
-pub(crate) fn change_view(
-    cluster: &Cluster,
-    catalog: &Catalog,
-    store: &Store,
-    id: &str,
-) -> Option<api::RingChangeStatus> {
-    change_views(cluster, catalog, store)
-        .into_iter()
-        .find(|view| view.id == id)
+pub(crate) fn change_view(cluster: &Cluster, store: &Store, id: &str) -> Option<api::RingChangeStatus> {
+    change_views(cluster, store).into_iter().find(|view| view.id == id)
 }
 
-fn current_view(
-    cluster: &Cluster,
-    catalog: &Catalog,
-    store: &Store,
-    topology: &Topology,
-    change: &RingChange,
-) -> api::RingChangeStatus {
+fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &RingChange) -> api::RingChangeStatus {
     let (state, moved) = match change.stage {
         _ if change.is_cancelled => ("cancelled", 0.0),
         Stage::Copying => {
@@ -63,15 +49,14 @@ fn current_view(
         reachable: cluster.is_reachable(member),
         why,
     };
-    let outdated = to_upgrade(cluster, catalog);
-    let mut awaited = awaited(cluster, catalog, store);
+    let mut awaited = awaited(cluster, store);
     let leaves_next = |member: &NodeId| cluster.topology().is_some_and(|topology| topology.leaves_next(*member));
     if awaited.iter().any(leaves_next) {
         awaited.extend(cluster.absent());
     }
     let mut waiting_for: Vec<_> = awaited
         .into_iter()
-        .map(|member| waiting(member, why_waiting(cluster, store, &outdated, member)))
+        .map(|member| waiting(member, why_waiting(cluster, store, member)))
         .collect();
     // An empty list would say that the cancellation has ended.
     if change.is_cancelled && waiting_for.is_empty() {
@@ -96,7 +81,7 @@ fn silent_machine(cluster: &Cluster, member: NodeId) -> Option<String> {
     is_silent.then(|| format!("machine:{machine}"))
 }
 
-fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, member: NodeId) -> String {
+fn why_waiting(cluster: &Cluster, store: &Store, member: NodeId) -> String {
     if let Some(reason) = cluster.why_peer_is_ignored(member) {
         return reason;
     }
@@ -106,9 +91,6 @@ fn why_waiting(cluster: &Cluster, store: &Store, outdated: &BTreeSet<NodeId>, me
              only it has",
             silent_machine(cluster, member).unwrap_or_else(|| cluster.name_of(member))
         );
-    }
-    if outdated.contains(&member) {
-        return "it runs an earlier version, which can lose the last writes of owners that leave; upgrade it, or cancel the change".to_owned();
     }
     let change = cluster.topology().and_then(Topology::change);
     match unfinished_at(cluster, store, member) {

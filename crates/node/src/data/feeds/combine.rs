@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, SiblingsSeen, Values};
-use annulus_protocol::{CHECKS_SINCE, PullFrom, Pulled};
+use annulus_protocol::{PullFrom, Pulled};
 use annulus_ring::NodeId;
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ use crate::data::feeds::sources::{Sources, other_conflicts};
 pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instant) -> Result<ChangesPage, Failure> {
     let formed = cluster.formed()?;
     let answers = std::mem::take(&mut work.answers);
-    let siblings = siblings_seen(cluster, work, &answers)?;
+    let siblings = siblings_seen(work, &answers)?;
     let request = &work.request;
     let Sources {
         mut ring,
@@ -82,7 +82,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         gaps_end,
         covered,
         checked_loss: match &request.values {
-            Values::Exported { follower, .. } => follower.as_ref().map(|follower| follower.checked_loss),
+            Values::Exported { follower, .. } => Some(follower.checked_loss),
             _ => None,
         },
         siblings,
@@ -141,24 +141,16 @@ fn complete_until(
 }
 
 /// The rule by which the client has got all keys with siblings, in this page and before it.
-fn siblings_seen(
-    cluster: &Cluster,
-    work: &ChangesWork,
-    answers: &BTreeMap<NodeId, Pulled>,
-) -> Result<SiblingsSeen, Failure> {
+fn siblings_seen(work: &ChangesWork, answers: &BTreeMap<NodeId, Pulled>) -> Result<SiblingsSeen, Failure> {
     if !work.request.values.are_shown() || work.conflicts.is_typed() {
         return Ok(SiblingsSeen::Untracked);
     }
-    // Nodes of protocol 10 do not say whether they have sent siblings.
     let before = work.position.as_ref().and_then(|position| match position.siblings {
         SiblingsSeen::Untracked => Some(work.conflicts),
         SiblingsSeen::None => None,
         SiblingsSeen::By(rule) => Some(rule),
     });
-    let is_silent = |node: NodeId| node != cluster.me() && !cluster.speaks(node, CHECKS_SINCE);
-    let now = answers
-        .iter()
-        .filter_map(|(node, answer)| answer.siblings_shown_by.or(is_silent(*node).then_some(work.conflicts)));
+    let now = answers.values().filter_map(|answer| answer.siblings_shown_by);
     let mut rules = now.chain(before);
     let first = rules.next();
     if rules.any(|rule| Some(rule) != first) {

@@ -21,14 +21,6 @@ use crate::requester::Requester;
 
 impl DataPath {
     pub(crate) fn start_follow(&mut self, cx: &mut Context<'_>, requester: Requester, request: FollowRequest) {
-        if let Err(failure) = cx.cluster.check_all_know_links() {
-            return self.requests.reply(cx, requester, Err(failure));
-        }
-        let request = if cx.cluster.all_nodes_support_checks() {
-            request
-        } else {
-            request.in_first_version()
-        };
         let request = ChangesRequest {
             bucket: request.bucket,
             since: match request.held.asked {
@@ -71,18 +63,10 @@ pub(super) fn changes_reply(
     let waited = requester
         .since()
         .map(|since| cluster.now().saturating_duration_since(since));
-    let facts = follower
-        .as_ref()
-        .map(|follower| source_facts(cx, request, (receiver, follower), page.as_deref().ok(), is_place_known));
-    let mut page = page_or_why_not(page)?.map(|page| followed_page(page, waited.unwrap_or_default()));
+    let facts = source_facts(cx, request, (receiver, follower), page.as_deref().ok(), is_place_known);
+    let page = page_or_why_not(page)?.map(|page| followed_page(page, waited.unwrap_or_default()));
     let bucket = &request.bucket;
     let conflicts = cx.catalog.bucket_config(cluster, bucket).conflicts;
-    if let (Ok(page), None) = (&mut page, follower) {
-        page.prepare_for_old_follower(conflicts, cluster.wall_millis())
-            .map_err(|reason| Failure::NotReady {
-                reason: reason.to_owned(),
-            })?;
-    }
     Ok(Answer::Followed(Box::new(Followed {
         cluster: cluster.formed()?.id.to_string(),
         wall_ms: cluster.wall_millis(),
@@ -95,7 +79,7 @@ pub(super) fn changes_reply(
             .any(|link| cx.catalog.link_state(cluster, link) != LinkState::Following),
         witnessed: cx.catalog.token_read_of(bucket, receiver).map(str::to_owned),
         page,
-        facts: facts.transpose()?,
+        facts: facts?,
     })))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{BACKUPS_SINCE, Message};
+use annulus_protocol::Message;
 use annulus_ring::{NodeId, PartitionId, Placement};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -114,7 +114,7 @@ impl Probed {
         // It is random, so that an answer to an earlier incarnation matches no probe.
         let request = rand::RngExt::random(cx.rng);
         for (peer, partitions) in co_owned(cluster, placement) {
-            if cluster.is_reachable(peer) && cluster.speaks(peer, BACKUPS_SINCE) {
+            if cluster.is_reachable(peer) {
                 let (epoch, hash) = (cluster.epoch(), hash_of(cx.store, &partitions));
                 cx.outbox.send(
                     peer,

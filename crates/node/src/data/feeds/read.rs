@@ -177,7 +177,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
             Refusal::Damaged
         })?
         .ok_or(match pull.values {
-            Values::Exported { follower: Some(_), .. } => Refusal::Trimmed,
+            Values::Exported { .. } => Refusal::Trimmed,
             _ => Refusal::TooOld,
         })?;
     let mut pulled = empty_pull(place_in_log(cluster, logged.until));

@@ -60,10 +60,8 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         }
         let rule = match position.siblings {
             SiblingsSeen::By(rule) => Some(rule),
-            // The token is from before the upgrade ended, and only since then can a bucket with keys change its rule.
-            SiblingsSeen::Untracked if work.request.values.are_shown() && cluster.all_nodes_surely_support_checks() => {
-                catalog.first_conflicts(&work.request.bucket)
-            }
+            // The token is as old as data format 5, in which a bucket with keys has never changed its rule.
+            SiblingsSeen::Untracked if work.request.values.are_shown() => catalog.first_conflicts(&work.request.bucket),
             SiblingsSeen::Untracked | SiblingsSeen::None => None,
         };
         if rule.is_some_and(|rule| rule != config.conflicts) {

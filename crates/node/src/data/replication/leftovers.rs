@@ -62,8 +62,7 @@ impl Leftovers {
         store.has_leftovers = self.next_key.is_some();
         let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
         // After a loss, the owners may have given up a write that only this node has. Its clock would delete the value before that write.
-        // Nodes of older versions do not report their losses.
-        let may_shelve = self.ring == SeenRing::Changing(store.losses()) && cluster.all_nodes_support_checks();
+        let may_shelve = self.ring == SeenRing::Changing(store.losses());
         self.ring = match self.ring {
             _ if !cluster.is_ring_changing() => SeenRing::Settled,
             SeenRing::Settled => SeenRing::Changing(store.losses()),

@@ -11,10 +11,10 @@ use annulus_causality::{
     CausalContext, Change, ChangeError, ConflictPolicy, Contribution, Coordinator, Dot, Lifetime, Object, Standing,
     Timestamp,
 };
-use annulus_coordinator::{Failure, Mode, Operation, ReadRound, is_forever};
+use annulus_coordinator::{Failure, Mode, ReadRound, is_forever};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, RESET_SINCE};
-use annulus_ring::{Address, Topology};
+use annulus_protocol::{Delta, DeltaKind};
+use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
@@ -247,28 +247,6 @@ pub(super) fn under_new_dots(
         dot
     });
     (object, dots)
-}
-
-/// Refuses an operation that a member does not know. It would close the connection over which the operation is forwarded.
-pub(super) fn check_operation_is_known(cluster: &Cluster, operation: &Operation) -> Result<(), Failure> {
-    let Operation::Change {
-        change: Change::Reset(..) | Change::Replace(_),
-        ..
-    } = operation
-    else {
-        return Ok(());
-    };
-    let members = cluster.topology().map(Topology::members).unwrap_or_default();
-    let mut protocols = members
-        .into_iter()
-        .filter_map(|node| cluster.membership().protocol_of(node));
-    if protocols.any(|protocol| protocol < RESET_SINCE) {
-        return Err(Failure::Invalid {
-            parameter: "op",
-            detail: "counters can be reset, and keys replaced, only once all nodes run this version; upgrade the others first".to_owned(),
-        });
-    }
-    Ok(())
 }
 
 fn limit_reached(error: ChangeError) -> Failure {

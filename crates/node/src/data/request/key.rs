@@ -16,7 +16,7 @@ use crate::data::Context;
 use crate::data::participants::regional::{check_each_region, owners_elsewhere, regional_coordinators};
 use crate::data::participants::{RequestNodes, participants, readers, reading_order, shuffled};
 use crate::data::request::Requests;
-use crate::data::request::change::{NewChange, check_operation_is_known};
+use crate::data::request::change::NewChange;
 use crate::data::request::forward::NewForward;
 use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
@@ -73,7 +73,6 @@ impl Requests {
         if request.operation.writes() {
             cluster.check_time()?;
             check_may_write(cx.catalog, &request)?;
-            check_operation_is_known(cluster, &request.operation)?;
         }
         if let Operation::Write { token, condition, .. } = &request.operation
             && (token.is_some() || matches!(condition, Some(Condition::Match(_))) || request.seen.is_some())
@@ -85,9 +84,6 @@ impl Requests {
         check_levels(cluster, &request.bucket, &config, &request.options)?;
         let options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
         check_operation(&request, options.policy)?;
-        if options.expiry.is_some() && matches!(request.operation, Operation::Change { .. }) {
-            cluster.check_counters_can_expire()?;
-        }
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
         let is_regional = cluster.is_regional(address.partition.placement);

@@ -91,7 +91,6 @@ impl Requests {
             policy: options.policy,
             wall_ms: cluster.wall_millis(),
             before_loss_ms: cx.store.before_loss_ms(cluster, Loss::Possible),
-            has_old_nodes: !cluster.all_nodes_support_checks(),
         };
         let admitted = match known.admit(merge.export, &caution, receiver) {
             Ok(admitted) => admitted,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use annulus_causality::{Abridged, Instant, Object};
 use annulus_coordinator::{Durability, WriteStep};
-use annulus_protocol::{ABRIDGED_SINCE, Delta, Message, PeerRelay, PeerWrite};
+use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite};
 use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
@@ -72,14 +72,14 @@ pub(super) fn run_write_steps(cx: &mut Context<'_>, task: &mut Task<WriteWork>, 
                 send_hint(cluster, cx.outbox, task, to, to);
             }
             WriteStep::Send { to } => {
-                let write = write_for_owners(cluster, task, task.deadline, to, &[]);
+                let write = write_for_owners(cluster, task, task.deadline, to);
                 cx.outbox.send(to, Message::Write(write));
             }
             WriteStep::Relay { to, ref on } if postpones(cluster, cx.outbox, &mut task.work, to, on) => {}
             WriteStep::Relay { to, on } => {
                 // The other region needs its copy even if the client has stopped waiting by then.
                 let deadline = task.deadline.max(cluster.now() + cluster.settings().timeout);
-                let write = write_for_owners(cluster, task, deadline, to, &on);
+                let write = write_for_owners(cluster, task, deadline, to);
                 cx.outbox.send(to, Message::Relay(PeerRelay { on, write }));
             }
             WriteStep::SendHint { to, .. } if is_large && task.work.round.keep_in_reserve(to) => {}
@@ -102,19 +102,10 @@ fn send_hint(cluster: &Cluster, outbox: &mut Outbox, task: &Task<WriteWork>, to:
     outbox.send(to, Message::Write(write));
 }
 
-/// What an owner gets, and passes `on` to others.
-fn write_for_owners(
-    cluster: &Cluster,
-    task: &Task<WriteWork>,
-    deadline: Instant,
-    to: NodeId,
-    on: &[NodeId],
-) -> PeerWrite {
+/// What an owner gets, and may pass on to others.
+fn write_for_owners(cluster: &Cluster, task: &Task<WriteWork>, deadline: Instant, to: NodeId) -> PeerWrite {
     let mut write = whole_write(cluster, task, deadline, to);
-    let understands = |owner: &NodeId| cluster.membership().protocol_of(*owner) >= Some(ABRIDGED_SINCE);
-    if let Some(change) = &task.work.write.abridged
-        && on.iter().chain([&to]).all(understands)
-    {
+    if let Some(change) = &task.work.write.abridged {
         write.delta = Arc::clone(&change.delta);
         write.abridged = Some(Arc::clone(&change.whole));
     }

@@ -116,14 +116,8 @@ impl Requests {
         }
         let limit = cluster.settings().session_bytes;
         let spread_of = |partition, dots: &_| cx.store.spread_of(cluster, partition, dots);
-        let (token, left_out) = if cluster.has_older_peers() && session.is_plain() {
-            session.seal_plain(&formed.key)
-        } else if let Some(token) = session.stay_plain(&formed.key, limit, spread_of) {
-            (token, 0)
-        } else {
-            let left_out = session.shorten(limit, spread_of);
-            (session.seal(&formed.key), left_out)
-        };
+        let left_out = session.shorten(limit, spread_of);
+        let token = session.seal(&formed.key);
         cx.outbox.counters.session_partitions_dropped += left_out as u64;
         Ok(Answer::InSession {
             token,
@@ -142,21 +136,14 @@ fn open_session<'a>(
         None => Session::default(),
         Some(token) => Session::open(&cluster.formed()?.key, token).map_err(|error| invalid(&error))?,
     };
-    let detail = if session.forgotten() == Some(Spread::Nowhere) && !planted(Mutant::ForgottenIgnored) {
-        "the session is over: its token had no room left for writes that only fallbacks had"
-    } else if !session.is_plain() && cluster.has_older_peers() {
-        "the session is over: some nodes run an earlier version, which cannot continue it"
-    } else {
-        let (layout, declared) = (
-            layout_for(cluster, &session)?,
-            catalog.bucket_config(cluster, &request.bucket).placement,
-        );
-        let address = layout.address(request.bucket.clone(), request.key.clone(), declared);
-        return Ok((session, address, layout));
-    };
-    Err(Failure::InvalidSession {
-        detail: detail.to_owned(),
-    })
+    if session.forgotten() == Some(Spread::Nowhere) && !planted(Mutant::ForgottenIgnored) {
+        let detail = "the session is over: its token had no room left for writes that only fallbacks had".to_owned();
+        return Err(Failure::InvalidSession { detail });
+    }
+    let layout = layout_for(cluster, &session)?;
+    let declared = catalog.bucket_config(cluster, &request.bucket).placement;
+    let address = layout.address(request.bucket.clone(), request.key.clone(), declared);
+    Ok((session, address, layout))
 }
 
 /// The layout in which this node reads a session. Another node may have begun a split that is only announced here.

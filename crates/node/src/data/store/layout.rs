@@ -49,14 +49,10 @@ impl Store {
         let writes_begin = stage(topology) == Some(Stage::WritingBoth) && stage(before) == Some(Stage::Copying);
         let reads_move = stage(topology) == Some(Stage::ReadingNew) && stage(before) != Some(Stage::ReadingNew);
         // An heir makes up for an owner that leaves. The change must not wait for other owners, because their disks may be full.
-        // They stand in only for a new owner of the last release.
         // Strong buckets need no heirs: their logs bring all writes.
         let inherits = |partition: PartitionId| {
             let is_heir = || {
-                let stands_in = !topology.leaving_owners(partition).contains(&cluster.me())
-                    && cluster.outdated_new_owners(partition).next().is_some();
                 cluster.gains(partition)
-                    || stands_in
                     || (before.takes_over(cluster.me(), partition) && !planted(Mutant::StayingTrusted))
             };
             let has_leaver = || {
@@ -138,7 +134,7 @@ impl Store {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
                 self.take_back(cluster, partition);
             } else if inherits(partition) {
-                // Owners of the last release do not hand over the writes of stragglers before they leave.
+                // Owners that leave may have taken writes until they knew this epoch (ADR 22).
                 self.take_back(cluster, partition);
             }
         }
@@ -166,7 +162,7 @@ impl Store {
             cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
-        unfinished += self.replica.unprepared_partitions() as u64 + self.not_handed_over(cluster);
+        unfinished += self.replica.unprepared_partitions() as u64;
         unfinished += self.left_by_stragglers(cluster, topology) + self.unchecked_copies.count();
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {

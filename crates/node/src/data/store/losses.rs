@@ -26,7 +26,7 @@ pub(crate) struct KnownLosses {
     pub(super) of_peers: BTreeMap<NodeId, u64>,
     /// The last loss that all followers have checked, and how many names of consumers were known then. It is not stored.
     pub(super) checked: (u64, usize),
-    /// Whether the cluster has ever had a follower. It is set once all nodes run this version, and is not stored.
+    /// Whether the cluster has ever had a follower. It is not stored.
     pub(super) is_followed: bool,
 }
 
@@ -149,7 +149,7 @@ impl Store {
             let mut all = links.of_bucket(bucket).filter_map(|link| links.progress_of(link));
             all.any(|progress| is_pending || progress.checks.basis.own_loss < losses.certain)
         };
-        (follower_has_more || source_has_more()) && cluster.all_nodes_support_checks()
+        follower_has_more || source_has_more()
     }
 
     /// The last millisecond before the last loss that is at least so sure.
@@ -190,14 +190,9 @@ impl Store {
         Reach(brought.chain([(own, own_ms)]).collect())
     }
 
-    /// Returns true once: when the cluster has a follower, and all its nodes run this version.
-    pub(crate) fn mark_followed(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
-        let is_news = !self.losses.is_followed
-            && cluster.is_epoch_confirmed()
-            && catalog.has_had_followers()
-            && cluster.all_nodes_support_checks();
-        self.losses.is_followed |= is_news;
-        is_news
+    /// Saves looking through all consumers in each round.
+    pub(crate) fn note_followers(&mut self, catalog: &Catalog) {
+        self.losses.is_followed = self.losses.is_followed || catalog.has_had_followers();
     }
 
     /// Whether keys may remember something of other clusters.
@@ -241,7 +236,7 @@ fn lacks_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bo
         return is_link(record) && losses.last > losses.hidden;
     };
     let position = cluster.open_feed_token(&consumer.bucket, token).ok();
-    // A link of the first version cannot check. It would delete what was lost.
+    // A token of data format 5 names no check. Its link would delete what was lost.
     let is_unaware = is_link(record) && losses.certain > losses.hidden;
     let checked = position.and_then(|position| position.checked_loss);
     checked.map_or(is_unaware, |checked| checked < losses.last)

@@ -137,7 +137,7 @@ impl Elsewhere {
         {
             return None;
         }
-        let can_answer = |owner: &&NodeId| cluster.is_reachable(**owner) && cluster.speaks(**owner, 10);
+        let can_answer = |owner: &&NodeId| cluster.is_reachable(**owner);
         let owner = *self.owners.iter().find(can_answer)?;
         self.owners.rotate_left(1);
         self.asked = Some(now);
@@ -270,7 +270,6 @@ impl RegionLags {
             let report = if node == cluster.me() {
                 &self.own
             } else {
-                // Nodes of earlier versions send no reports.
                 &self.of_peers.get(&node).filter(|_| cluster.is_reachable(node))?.1
             };
             let hears_none = elsewhere.iter().all(|owner| report.unheard.contains(owner));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_consensus::log::Point;
-use annulus_protocol::{Claim, GROUPS_SINCE, Leads, Message, Orphan, Successor};
+use annulus_protocol::{Claim, Leads, Message, Orphan, Successor};
 use annulus_ring::{Group, NodeId};
 
 use super::Groups;
@@ -142,7 +142,7 @@ impl Groups {
             orphans: self.own_orphans(cx.cluster, cx.store),
         };
         let is_new = self.claims.sent.as_ref() != Some(&leads);
-        let peers = cx.cluster.peers_that_speak(GROUPS_SINCE).into_iter();
+        let peers = cx.cluster.reachable_others().into_iter();
         for peer in peers.filter(|peer| is_new || !cx.cluster.is_quiet(*peer)) {
             cx.outbox.send(peer, Message::Leads(leads.clone()));
         }

@@ -238,21 +238,3 @@ fn a_recovery_skips_epochs_only_once() {
     await_state(&mut world, "settled");
     read_all(&mut world, "v");
 }
-
-#[test]
-fn a_refusal_advises_a_recovery_if_old_voters_could_not_overrule_the_end() {
-    let mut world = moving_to_one_copy_without("n3");
-    world.kill(id("n2"));
-    world.settings(id("n2")).newest_protocol = 10;
-    world.start(id("n2"));
-    world.advance(20 * SECOND);
-    let refusal = world.ask(id("n1"), Request::ChangeRing(lose(&["n3"])));
-    let refusal = refusal.unwrap_err().to_string();
-    assert!(refusal.contains("`annulus ring recover`"), "{refusal}");
-    world.ask(id("n1"), Request::ChangeRing(recover(&["n3"]))).unwrap();
-    world.kill(id("n2"));
-    world.settings(id("n2")).newest_protocol = 11;
-    world.start(id("n2"));
-    await_state(&mut world, "settled");
-    read_all(&mut world, "v");
-}

@@ -4,7 +4,7 @@ use annulus_coordinator::Durability;
 use annulus_ring::NodeId;
 
 use super::*;
-use crate::ring_changes::{begin, cancel, latest, names, remove};
+use crate::ring_changes::{begin, cancel, names, remove};
 use crate::testbed::keys_beside;
 
 const KEYS: usize = 40;
@@ -241,43 +241,6 @@ fn more_copies_elsewhere_do_not_make_up_for_fewer_in_a_region() {
     write_without(&mut world, &["n5"], "n1");
     change_to(&mut world, &[("eu", 1), ("us", 3)], |_| {});
     assert_all_keys(&mut world, "n5");
-}
-
-fn upgrade_as_asked(world: &mut World, node: &str) {
-    let waiting = latest(world).waiting_for;
-    let why = &waiting.iter().find(|waiting| waiting.node == node).unwrap().why;
-    assert!(why.contains("upgrade it"), "{why}");
-    world.kill(id(node));
-    world.settings(id(node)).newest_protocol = 11;
-    world.start(id(node));
-}
-
-#[test]
-fn the_change_waits_for_the_upgrade_of_an_owner_that_would_not_catch_up() {
-    let mut world = World::with(3, |settings| {
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = 10;
-        }
-    });
-    let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("default", 3)], None));
-    world.ask(id("n3"), carts).unwrap();
-    world.advance(5 * SECOND);
-    change_to(&mut world, &[("default", 1)], |world| upgrade_as_asked(world, "n3"));
-}
-
-#[test]
-fn a_move_waits_for_the_upgrade_of_an_owner_that_leaves() {
-    let mut world = World::with(3, |settings| {
-        settings.region = format!("of-{}", settings.name.as_str());
-        if settings.name.as_str() != "n1" {
-            settings.newest_protocol = 10;
-        }
-    });
-    let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("of-n2", 1)], None));
-    world.ask(id("n2"), carts).unwrap();
-    write_without(&mut world, &[], "n2");
-    change_to(&mut world, &[("of-n3", 1)], |world| upgrade_as_asked(world, "n2"));
-    assert_all_keys(&mut world, "n3");
 }
 
 #[test]

@@ -108,33 +108,6 @@ fn a_pin_keeps_enough_nodes_for_all_copies() {
 }
 
 #[test]
-fn a_pin_needs_this_version_on_all_nodes() {
-    let mut world = before_the_second_region();
-    let restart = |world: &mut World, node: &str, protocol| {
-        world.kill(id(node));
-        world.settings(id(node)).newest_protocol = protocol;
-        world.start(id(node));
-        world.advance(5 * SECOND);
-    };
-    let assert_refused = |world: &mut World, spec: &api::RingChange, node: &str| {
-        let refused = begin(world, spec);
-        assert!(
-            matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains(node)),
-            "{refused:?}"
-        );
-    };
-    let spec = pinned(&["eu"], add(&["n4"]));
-    for node in ["n2", "n5"] {
-        restart(&mut world, node, 10);
-        assert_refused(&mut world, &spec, node);
-        restart(&mut world, node, 11);
-    }
-    change(&mut world, &spec);
-    restart(&mut world, "n5", 10);
-    assert_refused(&mut world, &add(&["n5"]), "n5");
-}
-
-#[test]
 fn a_loss_names_every_bucket() {
     let mut world = World::formed(3);
     let buckets = (10..40).map(|number| format!("b{number}"));

@@ -72,18 +72,8 @@ fn only_all_nodes_and_a_new_name_rename_a_region() {
 }
 
 #[test]
-fn earlier_versions_allow_only_the_renaming_of_a_region_that_no_bucket_names() {
-    let mut world = World::with(3, |settings| {
-        if settings.name.as_str() == "n3" {
-            settings.newest_protocol = 10;
-        }
-    });
+fn renaming_a_region_that_no_bucket_names_moves_nothing() {
+    let mut world = World::formed(3);
     let all = ["n1", "n2", "n3"];
     assert_eq!(change(&mut world, &set_region(&all, "eu")).moves.copies, 0);
-    assert!(!world.node(id("n1")).topology().unwrap().was_pinned_or_renamed());
-    let carts = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("eu", 3)], None));
-    world.ask(id("n3"), carts).unwrap();
-    await_stage(&mut world, "n1", None);
-    let refused = begin(&mut world, &set_region(&all, "west"));
-    assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
 }

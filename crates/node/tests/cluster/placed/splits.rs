@@ -211,41 +211,14 @@ fn a_cancelled_move_brings_the_old_shape_back_in_every_stage() {
 }
 
 #[test]
-fn a_move_waits_for_a_node_that_is_down_only_if_it_can_return() {
-    for is_old in [false, true] {
-        let mut world = with_keys(World::with(3, |settings| {
-            if is_old && settings.name.as_str() == "n3" {
-                (settings.newest_protocol, settings.version) = (10, "earlier".to_owned());
-            }
-        }));
-        world.kill(id("n3"));
-        // They forget which protocols their peers speak.
-        for node in ["n1", "n2"].map(id) {
-            world.kill(node);
-            world.start(node);
-            world.advance(10 * SECOND);
-        }
-        match declare(&mut world, "carts", copies(2)) {
-            Ok(view) => assert!(!is_old && view.change.is_some()),
-            Err(failure) => assert!(is_old && failure.to_string().contains("upgrade n3"), "{failure}"),
-        }
-    }
-}
-
-#[test]
-fn an_old_node_that_has_left_holds_up_no_move() {
+fn a_move_begins_while_a_node_is_down_that_nobody_has_heard_since_its_start() {
     let mut world = with_keys(World::formed(3));
-    let old = world.add("n4", |settings| {
-        (settings.newest_protocol, settings.version) = (10, "earlier".to_owned());
-        settings.join = vec!["n1:7".to_owned()];
-    });
-    world.start(old);
-    world.advance(5 * SECOND);
-    world.kill(old);
-    world.advance(20 * SECOND);
-    world.kill(id("n1"));
-    world.start(id("n1"));
-    world.advance(3 * SECOND);
+    world.kill(id("n3"));
+    for node in ["n1", "n2"].map(id) {
+        world.kill(node);
+        world.start(node);
+        world.advance(10 * SECOND);
+    }
     assert!(declare(&mut world, "carts", copies(2)).unwrap().change.is_some());
 }
 

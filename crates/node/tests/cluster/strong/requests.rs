@@ -228,19 +228,6 @@ fn concurrent_declarations_all_succeed() {
 }
 
 #[test]
-fn declaring_waits_for_the_upgrade_of_all_nodes() {
-    let mut world = World::with(3, |settings| {
-        settings.newest_protocol -= u16::from(settings.name.as_str() == "n3")
-    });
-    let refused = world.ask(id("n1"), Request::DeclareBucket(bucket(), spec()));
-    assert!(
-        matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains("upgrade n3")),
-        "{refused:?}"
-    );
-    assert!(world.node(id("n1")).topology().unwrap().groups().is_empty());
-}
-
-#[test]
 fn idle_groups_send_nothing_and_keep_no_log() {
     let mut world = World::strong(3);
     world.write_all(id("n1"), "1");

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use annulus_membership::Hello;
 use annulus_node::Input;
-use annulus_protocol::{CHECKS_SINCE, Message, Vouching};
+use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
 use super::{Watch, World};
@@ -107,13 +107,6 @@ impl<W: Watch> World<W> {
         let Some(mut flight) = self.next_place(connection).and_then(|place| self.wire.remove(place)) else {
             return false;
         };
-        // Earlier protocols have no place for it.
-        if let Message::Gossip { vouching, .. } = &mut flight.message
-            && (<[NodeId; 2]>::from(flight.connection).into_iter())
-                .any(|end| self.settings(end).newest_protocol < CHECKS_SINCE)
-        {
-            *vouching = Vouching::default();
-        }
         self.watch.forges(&mut flight);
         if !self.watch.loses(&flight) {
             let Flight {

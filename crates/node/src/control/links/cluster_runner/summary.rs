@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulus_causality::Keep;
 use annulus_coordinator::{Agreed, LinkCounts, LinkTask, Verified};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{CLUSTER_LINKS_SINCE, Message};
+use annulus_protocol::Message;
 use annulus_ring::{Bucket, Key, MAX_KEY_BYTES};
 
 use super::parts::Part;
@@ -90,7 +90,7 @@ impl ClusterRunner {
     fn publish(&mut self, control: &mut Control<'_>) {
         self.progress.version = control.store.version_after(control.cluster, self.progress.version);
         self.reported_at = control.cluster.now();
-        for peer in control.cluster.peers_that_speak(CLUSTER_LINKS_SINCE) {
+        for peer in control.cluster.reachable_others() {
             let (link, report) = (self.link.name.clone(), Box::new(self.progress.clone()));
             control.outbox.send(peer, Message::ClusterProgress { link, report });
         }
@@ -133,7 +133,7 @@ impl ClusterRunner {
         });
         let is_copying = self
             .runners()
-            .any(|runner| catalog.is_copying(cluster, runner.link(), runner.progress()));
+            .any(|runner| catalog.is_copying(runner.link(), runner.progress()));
         // A runner that has just begun goes on with what its predecessor knew.
         let is_unsure =
             self.progress.is_copying || (self.declarations.has_listing() && !self.arriving.iter().all(is_left_out));

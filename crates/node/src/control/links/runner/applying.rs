@@ -1,7 +1,6 @@
 //! Merges the keys of a page. Only then does the link, or its check, go on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use annulus_causality::{Caution, ConflictPolicy, Difference, Doubt, Export, Instant, MergeEffect, Reach};
 use annulus_coordinator::{
@@ -74,8 +73,8 @@ impl Runner {
         self.is_answering = true;
         let round_trip = tools.control.cluster.now().saturating_duration_since(sent.monotonic);
         self.size_for(errand).on_page(round_trip.saturating_sub(page.waited));
-        let facts = followed.facts.as_ref();
-        if facts.is_some_and(|facts| facts.barrier == Barrier::Outdated) {
+        let facts = followed.facts;
+        if facts.barrier == Barrier::Outdated {
             self.barrier = None;
         }
         match errand {
@@ -88,18 +87,16 @@ impl Runner {
                     self.confirm(tools, page.token.clone());
                 }
                 self.begin_copy(&tools.control, question.is_bucket_empty);
-                self.progress.source.lacks_bucket = facts.is_some_and(|facts| self.may_lack_bucket(facts));
+                self.progress.source.lacks_bucket = self.may_lack_bucket(&facts);
             }
             Errand::Follow => {}
             Errand::Ends => {
-                self.barrier = facts.map(|_| (page.token, sent.monotonic));
+                self.barrier = Some((page.token, sent.monotonic));
                 return self.next_page(tools);
             }
             // The answer has told of a loss, so the check must begin again.
             _ if self.check.is_none() => return self.next_page(tools),
-            // A source of the first version sends the keys between the suspects too.
-            Errand::Review => page.keys.retain(|(key, _)| question.held.binary_search(key).is_ok()),
-            Errand::Compare => {}
+            Errand::Compare | Errand::Review => {}
         }
         self.progress.source.lacks_bucket &= !page.keys.iter().any(|(_, export)| has_value(export));
         self.progress.checks.has_unguarded_writes |=
@@ -115,8 +112,7 @@ impl Runner {
                 (self.progress.checks.lacks_values, self.progress.is_copying) = (true, true);
             }
         }
-        let is_partial = facts.is_some_and(|facts| !facts.is_unanimous);
-        let reach = facts.map(|facts| facts.reach.clone()).unwrap_or_default();
+        let (is_partial, reach) = (!facts.is_unanimous, facts.reach);
         let has_changes = errand == Errand::Follow && matches!(self.progress.position, LinkPosition::Following(_));
         let mut caution = self.caution(tools.control.cluster, tools.control.catalog, !has_changes, &reach);
         if errand == Errand::Review {
@@ -135,7 +131,7 @@ impl Runner {
             caution,
             expires: sent.monotonic + HEARTBEAT + tools.control.cluster.settings().link_delete_lifetime / 2,
             compared: compared(&question, &page),
-            drains: facts.map_or_else(|| is_quiet(&page), |facts| facts.barrier == Barrier::Passed),
+            drains: facts.barrier == Barrier::Passed,
             waiting: page.keys.into_iter().rev().collect(),
             merging: BTreeMap::new(),
             refused: BTreeMap::new(),
@@ -262,11 +258,6 @@ impl Runner {
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
         let was_doubted = self.progress.checks.is_doubted;
         match page.question.errand {
-            Errand::Follow if !page.refused.is_empty() && !tools.control.cluster.all_nodes_support_checks() => {
-                let error = "the bucket may differ from its source; to find out, upgrade all nodes of this cluster";
-                self.set_error(&mut tools.control, Some(error.to_owned()));
-                return self.pause(tools.control.cluster, None);
-            }
             Errand::Follow => self.move_position(&mut tools.control, page),
             Errand::Compare => self.move_pass(tools.control.cluster, page),
             Errand::Review => self.review(&mut tools.control, page),
@@ -283,7 +274,7 @@ impl Runner {
     }
 
     fn move_position(&mut self, control: &mut Control<'_>, page: Applying) {
-        let Question { since, sent, .. } = page.question;
+        let sent = page.question.sent;
         self.turns.present_at = page.current_at_ms.map(|_| sent.monotonic);
         self.progress.checks.has_unguarded_writes &= !(page.question.has_consumer && page.current_at_ms.is_some());
         let was_copy = !matches!(self.progress.position, LinkPosition::Following(_));
@@ -293,11 +284,7 @@ impl Runner {
             self.progress.checks.is_due = true;
             let only_these = || Check::new(Aim::Guard, self.progress.checks.basis, Pass::Over);
             let check = self.check.get_or_insert_with(only_these);
-            check.suspect(
-                control.cluster.now(),
-                since.filter(|_| was_copy),
-                page.refused.into_keys().collect(),
-            );
+            check.suspect(control.cluster.now(), page.refused.into_keys().collect());
             (check.has_skipped, self.progress.is_copying) = (true, true);
         }
         if let Some(check) = &mut self.check {
@@ -308,7 +295,7 @@ impl Runner {
             let caught_up_at = if page.is_partial {
                 self.barrier.take_if(|_| page.drains).map(|(_, asked)| asked)
             } else {
-                // A backup has only one log, and a source of the first version cannot name the ends of its logs.
+                // A backup has only one log.
                 page.current_at_ms.map(|_| sent.monotonic)
             };
             caught_up_at.into_iter().for_each(|at| check.on_caught_up(at));
@@ -356,7 +343,7 @@ impl Runner {
 
     fn move_pass(&mut self, cluster: &Cluster, page: Applying) {
         let Some(check) = &mut self.check else { return };
-        check.suspect(cluster.now(), page.question.since, page.refused.into_keys().collect());
+        check.suspect(cluster.now(), page.refused.into_keys().collect());
         check.tally.compared += page.compared;
         check.pass = page.next_key.map_or(Pass::Over, |next_key| Pass::At {
             since: Some(page.token),
@@ -379,7 +366,6 @@ impl Runner {
             Evidence::Whole
         };
         let reviewed = Reviewed {
-            token: page.token,
             next_key: page.next_key,
             refused: page.refused,
             evidence,
@@ -404,9 +390,4 @@ fn compared(question: &Question, page: &FollowedPage) -> u64 {
     let theirs = page.keys.iter().filter(|(_, export)| has_value(export));
     let keys = question.held.iter().filter(is_within).chain(theirs.map(|(key, _)| key));
     keys.collect::<BTreeSet<_>>().len() as u64
-}
-
-/// Whether a source has had no change for a whole heartbeat. That is long enough for its owners to catch up with each other.
-fn is_quiet(page: &FollowedPage) -> bool {
-    page.keys.is_empty() && page.waited + Duration::from_millis(100) >= HEARTBEAT
 }

@@ -8,7 +8,7 @@ use annulus_coordinator::{
     ListRequest, Part, Reply, Since, SourceAnswer, SourceRequest, Values,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LinkPosition, SourceRole};
+use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
 use bytes::Bytes;
 
@@ -96,16 +96,15 @@ impl Runner {
             keys: suspects.keys.clone(),
             ..asking(Asked::Named)
         };
-        Some((Errand::Review, (suspects.since.clone(), held)))
+        Some((Errand::Review, (None, held)))
     }
 
-    /// Whether the link waits for the ends of the source's logs. A source of the first version cannot name them.
+    /// Whether the link waits for the ends of the source's logs.
     fn needs_barrier(&self, now: Instant) -> bool {
-        let is_needed = match &self.check {
+        match &self.check {
             Some(check) => check.needs_barrier(now),
             None => self.task() == Some(LinkTask::Drain),
-        };
-        is_needed && self.progress.source.role != SourceRole::Unknown
+        }
     }
 
     /// A source keeps no record of the keys that it has deleted itself. So to copy its state, the link names the keys that it has here.
@@ -217,10 +216,10 @@ impl Runner {
             held,
             limit: self.size_for(errand).keys(),
             wait: self.turns.last.map_or(wait, |turn| wait.min(turn.longest_wait)),
-            follower: Some(Follower {
+            follower: Follower {
                 checked_loss: question.checked_loss,
                 barrier: barrier.map(|(token, _)| token),
-            }),
+            },
         };
         self.last_errand = errand;
         self.step = Step::Asking {

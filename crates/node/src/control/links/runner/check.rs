@@ -59,8 +59,6 @@ impl Pass {
 /// Keys that have differed in one page.
 #[derive(Clone, Debug)]
 pub(super) struct Suspects {
-    /// A token from which a page reaches these keys. Sources of the first version cannot begin at a given key.
-    pub(super) since: Option<String>,
     /// Ascending.
     pub(super) keys: Vec<Key>,
     found: Instant,
@@ -80,8 +78,6 @@ pub(super) enum Evidence {
 
 /// A page for some suspects, after it was merged.
 pub(super) struct Reviewed {
-    /// The token of the page.
-    pub(super) token: String,
     /// The page says nothing about the keys from here on.
     pub(super) next_key: Option<Bytes>,
     pub(super) refused: BTreeMap<Key, Difference>,
@@ -202,8 +198,8 @@ impl Check {
         }
     }
 
-    /// Notes the keys that a page has not merged. `since` is the token with which the page was asked for, if it has the present state.
-    pub(super) fn suspect(&mut self, now: Instant, since: Option<String>, mut keys: Vec<Key>) {
+    /// Notes the keys that a page has not merged.
+    pub(super) fn suspect(&mut self, now: Instant, mut keys: Vec<Key>) {
         keys.retain(|key| !self.standings.contains_key(&hash(key)));
         if keys.is_empty() {
             return;
@@ -214,7 +210,6 @@ impl Check {
             .extend(keys.iter().map(|key| (hash(key), Standing::Suspect)));
         let is_repair = matches!(self.aim, Aim::Repair(_));
         self.suspects.push_back(Suspects {
-            since,
             keys,
             found: now,
             // A repair acts on the next answer, so that must not come too soon.
@@ -237,19 +232,10 @@ impl Check {
         };
         if due.keys.len() > limit {
             let keys = due.keys.split_off(limit);
-            let since = due.since.clone();
-            self.suspects.push_front(Suspects { keys, since, ..due });
+            self.suspects.push_front(Suspects { keys, ..due });
         }
         self.suspects.push_front(due);
         self.suspects.front()
-    }
-
-    /// The source does not take the token of the first suspects any more.
-    pub(super) fn forget_token(&mut self) {
-        self.suspects
-            .front_mut()
-            .into_iter()
-            .for_each(|first| first.since = None);
     }
 
     /// Takes the result for the suspects of [`Check::due_suspects`].
@@ -263,8 +249,7 @@ impl Check {
             .partition_point(|key| next_key.is_none_or(|next| key.as_bytes() < next));
         let rest = asked.keys.split_off(answered);
         if !rest.is_empty() {
-            let (keys, since) = (rest, Some(reviewed.token));
-            self.suspects.push_front(Suspects { keys, since, ..asked });
+            self.suspects.push_front(Suspects { keys: rest, ..asked });
         }
         let (mut open, mut certain, mut anew) = (Vec::new(), Vec::new(), Vec::new());
         for key in std::mem::take(&mut asked.keys) {
@@ -285,16 +270,11 @@ impl Check {
                 }
             }
         }
-        self.suspect(now, asked.since.clone(), anew);
+        self.suspect(now, anew);
         let is_undecided = !open.is_empty();
         if is_undecided {
-            let (keys, since, due) = (open, asked.since.clone(), now + AGAIN);
-            self.suspects.push_back(Suspects {
-                keys,
-                since,
-                due,
-                ..asked
-            });
+            let (keys, due) = (open, now + AGAIN);
+            self.suspects.push_back(Suspects { keys, due, ..asked });
         }
         if self.aim != Aim::Guard {
             return certain.into_iter().for_each(|(key, why)| self.count(key, why));
@@ -341,9 +321,8 @@ mod tests {
     fn a_source_that_cannot_name_its_ends_is_asked_for_the_suspect_again() {
         let key = Key::parse(b"k".to_vec()).expect("it is short");
         let mut check = Check::new(Aim::Verify, CheckBasis::default(), Pass::Over);
-        check.suspect(Instant::ZERO, None, vec![key.clone()]);
+        check.suspect(Instant::ZERO, vec![key.clone()]);
         let reviewed = Reviewed {
-            token: String::new(),
             next_key: None,
             refused: [(key, Difference::Unproven)].into(),
             evidence: Evidence::WholeButAhead,
@@ -360,7 +339,7 @@ mod tests {
         let key = Key::parse(b"k".to_vec()).expect("it is short");
         let mut check = Check::new(Aim::Verify, CheckBasis::default(), Pass::Over);
         let mut now = Instant::ZERO;
-        check.suspect(now, None, vec![key.clone()]);
+        check.suspect(now, vec![key.clone()]);
         for has_changed in [true, true, false] {
             now = now + STARTUP_WAIT;
             if has_changed {
@@ -368,7 +347,6 @@ mod tests {
             }
             check.on_caught_up(now);
             let reviewed = Reviewed {
-                token: String::new(),
                 next_key: None,
                 refused: [(key.clone(), Difference::Unproven)].into(),
                 evidence: Evidence::WholeButAhead,

@@ -62,8 +62,7 @@ impl Runner {
         if let Some(check) = self.check.take_if(|check| check.is_finished()) {
             self.conclude(control, check);
         }
-        if self.check.is_some() || self.progress.source_cluster.is_none() || !control.cluster.all_nodes_support_checks()
-        {
+        if self.check.is_some() || self.progress.source_cluster.is_none() {
             return;
         }
         let (checks, basis) = (&self.progress.checks, self.basis(control.catalog, control.store));
@@ -86,9 +85,8 @@ impl Runner {
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
-        self.progress.checks.is_copy_in_order = control.cluster.all_nodes_support_checks();
-        if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) && control.cluster.all_nodes_support_checks()
-        {
+        self.progress.checks.is_copy_in_order = true;
+        if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) {
             self.check = Some(Check::new(
                 Aim::Guard,
                 self.basis(control.catalog, control.store),

@@ -1,13 +1,13 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, LinkRole, Pairing, SourceFacts, SourceLink};
+use annulus_coordinator::{Followed, Pairing, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
 
 use crate::catalog::Catalog;
-use crate::catalog::origins::{consumer_prefix, origin, source_origins};
+use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
-use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link, standby_link};
+use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
 use crate::control::links::runner::Runner;
 use crate::control::links::runner::asking::Question;
 
@@ -16,10 +16,7 @@ const MAX_ORIGINS: usize = 128;
 
 impl Runner {
     /// Takes an answer that may be applied, before any of its keys is.
-    pub(super) fn hear(&mut self, followed: &Followed) {
-        let Some(facts) = &followed.facts else {
-            return self.hear_first_version(followed);
-        };
+    pub(super) fn hear(&mut self, facts: &SourceFacts) {
         // The link can hear of a loss after its copy has begun, or need no new copy.
         self.progress.source.lacks_bucket |= self.progress.is_part && facts.losses.certain > self.progress.source.loss;
         self.progress.source.lacks_bucket &= self.may_lack_bucket(facts);
@@ -57,17 +54,6 @@ impl Runner {
         is_unknown || (self.progress.is_part && facts.losses.certain > 0)
     }
 
-    /// Such a source does not name its origin, but most of its keys show it.
-    fn hear_first_version(&mut self, followed: &Followed) {
-        self.progress.source.role = SourceRole::Unknown;
-        self.progress.source.lacks_bucket = false;
-        if let (None, Ok(page)) = (self.progress.source.origin, &followed.page) {
-            let possible: Vec<_> = source_origins(&self.progress).collect();
-            let mut named = page.keys.iter().flat_map(|(_, export)| export.origins());
-            self.progress.source.origin = named.find(|origin| possible.contains(origin));
-        }
-    }
-
     /// See [`Encounter::check`].
     pub(super) fn check_source_links(
         &mut self,
@@ -75,31 +61,17 @@ impl Runner {
         question: &Question,
         followed: &Followed,
     ) -> Result<(), String> {
-        if followed.facts.is_none() && self.has_source_left(catalog, &followed.cluster) {
-            self.progress.source.standby_link = Some(standby_link(&self.link, Pairing::Removed));
-        }
-        let facts = followed.facts.as_ref();
+        let facts = &followed.facts;
         let source = (followed.cluster.as_str(), &self.link.source_bucket);
         let encounter = Encounter {
             name: &self.link.name,
             link: &self.link,
             is_new: self.progress.source_cluster.is_none(),
-            theirs: facts.map(|facts| &facts.links[..]),
-            needs_more_nodes: facts.is_some_and(|facts| facts.may_lack_links) && !question.is_bucket_empty,
+            theirs: &facts.links,
+            needs_more_nodes: facts.may_lack_links && !question.is_bucket_empty,
             has_earlier_values: &|back| has_earlier_values(catalog, &self.link.bucket, source, back),
         };
         encounter.check(&mut self.progress.source.standby_link)
-    }
-
-    /// A source of the first version does not name its links. But a link that is removed deletes its consumer here.
-    fn has_source_left(&self, catalog: &Catalog, source: &str) -> bool {
-        let prefix = consumer_prefix(source, &self.link.source_bucket);
-        let mut consumers = catalog
-            .consumers()
-            .iter()
-            .filter(|record| record.name.as_str().starts_with(&prefix));
-        self.link.role == LinkRole::Promoted
-            && consumers.any(|record| record.consumer.is_none() && record.version > self.link.version)
     }
 
     /// The link has brought all that the source had at its time `wall_ms`, and so all that the source had of other origins.

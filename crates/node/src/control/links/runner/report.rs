@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_coordinator::SourceRequest;
-use annulus_protocol::{CLUSTER_LINKS_SINCE, LINKS_SINCE, LinkProgress, Message};
+use annulus_protocol::{LinkProgress, Message};
 
 use crate::catalog::origins::consumer_name;
 use crate::catalog::{Catalog, QUIET_CHECKPOINT};
@@ -76,13 +76,10 @@ impl Runner {
 
 /// Sends reports of one link to all nodes.
 pub(crate) fn publish_all(control: &mut Control<'_>, reports: Vec<LinkProgress>) {
-    let Some(first) = reports.first() else { return };
-    let protocol = if first.is_part {
-        CLUSTER_LINKS_SINCE
-    } else {
-        LINKS_SINCE
-    };
-    for peer in control.cluster.peers_that_speak(protocol) {
+    if reports.is_empty() {
+        return;
+    }
+    for peer in control.cluster.reachable_others() {
         control.outbox.send(peer, Message::LinkProgress(reports.clone()));
     }
     merge_link_progress(control, reports);

@@ -1,6 +1,6 @@
 //! Decides whether the answer of a source may be applied.
 
-use annulus_coordinator::{Followed, LinkTask, NoPage, SourceFacts};
+use annulus_coordinator::{Followed, LinkTask, NoPage};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkPosition, LinkProgress};
 
@@ -52,21 +52,15 @@ impl Runner {
             return Verdict::Refuse(self.stop_for_restore(control));
         }
         let is_checking = matches!(self.progress.position, LinkPosition::Checking(_));
-        let has_new_loss = |facts: &SourceFacts| facts.losses.last != self.progress.source.loss;
-        if is_checking && self.is_token_judged && followed.facts.as_ref().is_some_and(has_new_loss) {
+        if is_checking && self.is_token_judged && followed.facts.losses.last != self.progress.source.loss {
             return self.copy_again(false);
         }
         // A single node that was restored says so until its peers have told it.
         self.progress.is_source_restored &= errand != Errand::Follow;
-        if has_lost_place && followed.facts.as_ref().is_none_or(|facts| !facts.knows_token) {
+        if has_lost_place && !followed.facts.knows_token {
             self.doubt();
         }
-        self.hear(followed);
-        if errand != Errand::Review && followed.facts.is_none() {
-            // A removed link has a token too.
-            self.progress.source.follows_back =
-                followed.witnessed.is_some() && control.catalog.is_followed_by(&self.link, &followed.cluster);
-        }
+        self.hear(&followed.facts);
         match (errand, &followed.page) {
             (Errand::Follow, _) if is_checking && !self.is_token_judged => {}
             (_, Ok(_)) => return Verdict::Apply,
@@ -77,11 +71,7 @@ impl Runner {
                 );
                 control.outbox.warn_once("link copies", text);
             }
-            (Errand::Review, Err(_)) => {
-                self.check.iter_mut().for_each(|check| check.forget_token());
-                return Verdict::AskAgain;
-            }
-            (Errand::Compare | Errand::Ends, Err(_)) => {
+            (Errand::Compare | Errand::Review | Errand::Ends, Err(_)) => {
                 self.check = None;
                 return Verdict::AskAgain;
             }
@@ -176,12 +166,9 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -
     let is_other_type = followed.conflicts.is_typed() || conflicts.is_typed();
     // A bucket gets another type only when it is empty. So a part must bring the last deletes before its own bucket can follow.
     let takes_deletes = progress.is_part && (!has_values || is_other_type);
-    let new_origin = followed
-        .facts
-        .as_ref()
-        .map(|facts| facts.origin)
-        .filter(|origin| progress.source.origin != Some(*origin));
-    if progress.is_part && new_origin.is_some_and(|origin| is_strong_origin(&followed.cluster, source_bucket, origin)) {
+    let origin = followed.facts.origin;
+    let is_new_origin = progress.source.origin != Some(origin);
+    if progress.is_part && is_new_origin && is_strong_origin(&followed.cluster, source_bucket, origin) {
         return Some("the bucket has just become strong there".to_owned());
     }
     if theirs != ours && !takes_deletes {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::{CausalContext, Instant};
-use annulus_protocol::{BARE_STREAMS_SINCE, Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
+use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
 use annulus_storage::{ApplyError, Sender, StreamRequest, Streamed, StreamedPart, Supplied};
 
@@ -55,7 +55,7 @@ impl CatchUp {
             let mut partitions = BTreeMap::new();
             let mut wants = Vec::new();
             for partition in self.select_due(cluster, cx.store, peer) {
-                let want = self.prepare_want(cluster, cx.store, partition, peer);
+                let want = self.prepare_want(cx.store, partition, peer);
                 let fingerprints = want.stream.as_ref().map(|stream| stream.fingerprints);
                 partitions.insert(partition, fingerprints.unwrap_or_default());
                 wants.push(want);
@@ -90,7 +90,7 @@ impl CatchUp {
     }
 
     /// What to request of a partition. If it has to be streamed, the stream from this peer begins or goes on.
-    fn prepare_want(&mut self, cluster: &Cluster, store: &mut Store, partition: PartitionId, peer: NodeId) -> Want {
+    fn prepare_want(&mut self, store: &mut Store, partition: PartitionId, peer: NodeId) -> Want {
         let wanted = self.wanted(peer, partition);
         let stream = wanted.is_some_and(Wanted::is_streamed).then(|| {
             self.streams.insert(partition, peer);
@@ -105,7 +105,7 @@ impl CatchUp {
             clock: CausalContext::new(),
             stream,
         };
-        if !(want.continues_stream() && cluster.speaks(peer, BARE_STREAMS_SINCE)) {
+        if !want.continues_stream() {
             want.clock.clone_from(store.replica.clock(partition));
         }
         want

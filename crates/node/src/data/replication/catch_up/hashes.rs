@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use annulus_coordinator::Place;
-use annulus_protocol::{CLOCKS_WANTED_SINCE, ClockRange, Message, PartitionClock};
+use annulus_protocol::{ClockRange, Message, PartitionClock};
 use annulus_ring::{NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::clock_hash;
 
@@ -56,7 +56,7 @@ impl CatchUp {
             {
                 self.send_roots(cx, peer);
             }
-            if is_asking_due && cluster.speaks(peer, CLOCKS_WANTED_SINCE) {
+            if is_asking_due {
                 self.ask_for_clocks(cx, peer, change.is_some() && !is_long);
             }
         }

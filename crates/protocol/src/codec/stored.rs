@@ -1,0 +1,94 @@
+//! How links and declarations are stored. The first byte tells a whole record from the shorter one of an earlier data format.
+
+use annulus_causality::{DecodeError, Reader};
+use annulus_coordinator::Link;
+
+use super::value::Wire;
+use crate::links::{ClusterProgress, LinkProgress, LinkRecord};
+use crate::message::BucketRecord;
+
+/// The first byte of a record of links. All its fields follow, as in a message.
+const WHOLE: u8 = 11;
+
+/// The first byte of such a record in data format 5, which lacks the last fields.
+const SHORT: u8 = 10;
+
+macro_rules! stored {
+    ($($name:ty $(: $read_short:ident)?),+) => { $(
+        impl $name {
+            /// Appends the encoding for the disk.
+            pub fn encode(&self, out: &mut Vec<u8>) {
+                out.push(WHOLE);
+                self.put(out);
+            }
+
+            /// Decodes a record from the disk.
+            ///
+            /// # Errors
+            /// If the bytes are not a valid record.
+            pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+                match reader.u8("link")? {
+                    WHOLE => Self::read(reader, "link"),
+                    $( SHORT => $read_short(reader), )?
+                    _ => Err(reader.malformed("form of a link")),
+                }
+            }
+        }
+    )+ };
+}
+
+stored!(LinkRecord: short_record, LinkProgress: short_progress, ClusterProgress);
+
+/// Reads the fields of a struct that are listed before the `;`. The others get their default values.
+macro_rules! read_first {
+    ($reader:ident, $name:ident { $($field:ident),+; $($missing:ident),+ }) => {
+        $name {
+            $( $field: Wire::read($reader, stringify!($field))?, )+
+            $( $missing: Default::default(), )+
+        }
+    };
+}
+
+fn short_record(reader: &mut Reader) -> Result<LinkRecord, DecodeError> {
+    let mut record = read_first!(reader, LinkRecord { name, version, by, created; link });
+    if bool::read(reader, "link")? {
+        record.link = Some(read_first!(reader, Link {
+            from, covers, role, credentials;
+            declared, order, accounts, standby_since, trusts_imports, role_since
+        }));
+    }
+    Ok(record)
+}
+
+fn short_progress(reader: &mut Reader) -> Result<LinkProgress, DecodeError> {
+    Ok(read_first!(reader, LinkProgress {
+        name, version, by, created, access_hash, bucket, source_bucket, source_cluster, position, is_copying, error,
+        unconfirmed, current_at_ms, lag_ms, is_source_promoted, is_source_behind, is_source_restored, source_wall_ms, counts;
+        checks, source, is_part
+    }))
+}
+
+/// The first byte of a declaration. In data formats 3 to 6, that is the length of the bucket's name, which is never 0.
+const WHOLE_DECLARATION: u8 = 0;
+
+impl BucketRecord {
+    /// Appends the encoding for the disk.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(WHOLE_DECLARATION);
+        self.put(out);
+    }
+
+    /// Decodes a declaration from the disk. Data formats 3 to 6 lack the fields after `config`, or store them in other records.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid declaration.
+    pub fn decode(reader: &mut Reader) -> Result<BucketRecord, DecodeError> {
+        if reader.clone().u8("bucket declaration")? != WHOLE_DECLARATION {
+            return Ok(
+                read_first!(reader, BucketRecord { bucket, version, by, config; eras, placed, authored, lacks_keys }),
+            );
+        }
+        reader.u8("bucket declaration")?;
+        BucketRecord::read(reader, "bucket declaration")
+    }
+}
