@@ -197,7 +197,7 @@
     {{ $pods = append $pods .spec.template }}
     {{ $claim := (first .spec.volumeClaimTemplates).spec }}
     {{ $size := $claim.resources.requests.storage }}
-    {{ $protocol := get $.Chart.Annotations "annulus/protocol" }}
+    {{ $protocol := index $.Chart.Annotations "annulus/protocol" }}
     {{ if and (ne (get (.metadata.annotations | default dict) "annulus/protocol") $protocol) (or .spec.replicas .status.replicas) }}
       the running nodes do not speak protocol {{ $protocol }}, so all of them must stop first; take a backup, run `kubectl scale -n {{ $.Release.Namespace }} statefulset/{{ .metadata.name }} --replicas=0`, wait until the pods are gone, and repeat this command (in Helm 4 with --force-conflicts)
     {{ end }}

@@ -29,7 +29,7 @@ kind: StatefulSet
 metadata:
   {{- include "annulus.metadata" (list . "node" "") | nindent 2 }}
   annotations:
-    annulus/protocol: {{ get .Chart.Annotations "annulus/protocol" | quote }}
+    annulus/protocol: {{ index .Chart.Annotations "annulus/protocol" | quote }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-nodes
