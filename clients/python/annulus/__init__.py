@@ -62,7 +62,7 @@ from ._tracing import Step, Timing, explaining
 from ._values import Entry, KeyPage, Version, Written
 from ._warnings import UsageWarning
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "Account",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -13,11 +12,14 @@ from ._buckets import BaseClient, check_name, text_or_bytes
 from ._changes import json_key
 from ._cluster import Plan, Request
 from ._http import Response
-from ._methods import method
+from ._json import to_json
+from ._methods import checked, method
+from ._options import check_names
 from ._strong import condition_headers
 from ._values import Key, parse_time, time_text
 
 
+@checked
 @dataclass(frozen=True)
 class Right:
     """The right to use the keys of a bucket that begin with `prefix`. The bucket `"*"` stands for all buckets."""
@@ -78,6 +80,7 @@ class Accounts(BaseClient):
         `if_match` and `if_absent` are as in `Bucket.put`. After an `OutcomeUnknownError`, an account may exist whose
         token nobody has: use `replace_token`.
         """
+        check_names("AccountLimits", limits or {}, AccountLimits.__optional_keys__)
         document = {
             "rights": [{"bucket": one.bucket, "may": one.may, "prefix": json_key(one.prefix)} for one in rights],
             "admin": admin,
@@ -88,7 +91,7 @@ class Accounts(BaseClient):
         if if_match is not None and not if_match.isprintable():
             raise ValueError("if_match cannot be sent as an HTTP header. Nothing was written")
         headers = {"content-type": "application/json", **condition_headers(None, if_match, if_absent)}
-        content = json.dumps(document).encode()
+        content = to_json(document)
         return self._account(Request(f"put account {name}", "PUT", path_of(name), True, {}, headers, content))
 
     @method

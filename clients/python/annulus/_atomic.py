@@ -10,6 +10,8 @@ from datetime import datetime
 from typing import Any
 
 from ._http import Response
+from ._json import to_json
+from ._methods import checked
 from ._options import Duration, json_members
 from ._values import Key, Version, encode, parse_time
 
@@ -29,6 +31,7 @@ class Line:
         raise NotImplementedError
 
 
+@checked
 @dataclass(frozen=True)
 class Get(Line):
     """Reads a key. All reads of a batch see one moment."""
@@ -37,6 +40,7 @@ class Get(Line):
         return {"op": "get"}
 
 
+@checked
 @dataclass(frozen=True)
 class Check(Line):
     """Only tests its condition."""
@@ -45,6 +49,7 @@ class Check(Line):
         return {"op": "check"}
 
 
+@checked
 @dataclass(frozen=True)
 class Put(Line):
     """Stores a value, as `Bucket.put`."""
@@ -61,6 +66,7 @@ class Put(Line):
         return {**members, "ttl": self.ttl, "meta": dict(self.meta) if self.meta else None}
 
 
+@checked
 @dataclass(frozen=True)
 class Delete(Line):
     """Deletes a key."""
@@ -69,6 +75,7 @@ class Delete(Line):
         return {"op": "delete"}
 
 
+@checked
 @dataclass(frozen=True)
 class Increment(Line):
     """Adds to a counter, as `CounterBucket.increment`."""
@@ -97,7 +104,7 @@ class LineResult:
 def line_bytes(bucket: str, key: bytes, line: Line) -> bytes:
     members = {"bucket": bucket, "key_base64": b64encode(key).decode(), **line._members()}
     members |= {"if_match": line.if_match, "if_none_match": "*" if line.if_absent else None}
-    return json.dumps(json_members(members)).encode() + b"\n"
+    return to_json(json_members(members)) + b"\n"
 
 
 def results_of(response: Response) -> list[LineResult]:

@@ -51,6 +51,7 @@ from ._inspect import (
     history_of,
     overview_of,
 )
+from ._json import as_bytes, to_json
 from ._methods import method
 from ._options import (
     Duration,
@@ -171,7 +172,7 @@ class BaseClient:
         return build(Groups, members) if members else None
 
     def _change_ring(self, operation: str, change: Mapping[str, Any]) -> Plan[str]:
-        content = json.dumps(change).encode()
+        content = to_json(change)
         request = Request(operation, "POST", "/v1/cluster/changes", is_write=True, content=content, attempt_share=1.0)
         response = yield from self._cluster.send(request, self._cluster.end())
         return str(response.json()["id"])
@@ -315,7 +316,7 @@ class BaseBucket:
         # If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
         kind = None if self._conflicts == "siblings" else self._conflicts
         document = json_members({"conflicts": kind, **declarable(settings)})
-        return self._configure("declare", "PUT", json.dumps(document).encode())
+        return self._configure("declare", "PUT", to_json(document))
 
     @method
     def declaration(self) -> Plan[dict[str, Any] | None]:
@@ -339,7 +340,7 @@ class BaseBucket:
         document = dict.fromkeys(settings) | json_members(settings)
         if self._conflicts != "siblings":
             document.setdefault("conflicts", self._conflicts)
-        return self._configure("configure", "PATCH", json.dumps(document).encode())
+        return self._configure("configure", "PATCH", to_json(document))
 
     @method
     def undeclare(self) -> Plan[None]:
@@ -377,7 +378,7 @@ class BaseBucket:
 
     def _page(self, prefix: Key, start: str | None, options: ReadOptions) -> Plan[KeyPage]:
         params, end = self._parameters(options)
-        params |= {"prefix": prefix} | ({"start": start} if start else {})
+        params |= {"prefix": as_bytes(prefix, "the prefix")} | ({"start": start} if start else {})
         request = Request(f"list {self.name}", "GET", f"/v1/kv/{self.name}", params=params)
         response = yield from self._cluster.send(request, end)
         page = response.json()
@@ -397,16 +398,12 @@ class BaseBucket:
         operation: str,
         key: Key,
         options: WriteOptions,
-        arguments: Mapping[str, str],
+        arguments: Mapping[str, Key],
         content: Key = b"",
         given_key: str | None = None,
     ) -> Plan[Response]:
         """Changes a counter, set or map."""
-        if not isinstance(content, str | bytes):
-            kind = type(content).__name__
-            raise TypeError(
-                f"{self._full(key)} takes str or bytes, not {kind}, so nothing was written. See json.dumps()"
-            )
+        content = as_bytes(content, "an element or a value")
         params, end = self._parameters(options)
         headers = {}
         if operation in ("remove", "unset"):
@@ -414,7 +411,7 @@ class BaseBucket:
             seen = yield from self._entry(key, {}, end)
             headers = condition_headers(seen.context)
         parameters = {"op": operation, **arguments, **params}
-        return (yield from self._send("POST", key, parameters, end, headers, as_bytes(content), given_key=given_key))
+        return (yield from self._send("POST", key, parameters, end, headers, content, given_key=given_key))
 
     def _send(
         self,
@@ -469,6 +466,7 @@ class BaseBucket:
         """Performs an operation on each key. Returns what a `get` has found."""
         timeout = self._cluster.timeout(options.get("timeout"))
         common = {"op": operation, "bucket": self.name, **json_members(options)}
+        to_json(common)  # Checks the options once. The rest of a line is base64.
         lines = {
             key: json.dumps({**common, "key_base64": base64(as_bytes(key)), **its}).encode() + b"\n"
             for key, its in members.items()
@@ -750,12 +748,8 @@ class Values(BaseBucket):
             headers = {"content-type": content_type, **condition_headers(seen.context)}
             unchanged = condition_headers(None, seen.etag) if seen.versions else condition_headers(None, None, True)
             expiry: dict[str, Any] = {}
-            knows_expires = self._cluster.now() >= self._cluster.lacks_expires_until
             if seen.versions and "ttl" not in writing:
-                if not knows_expires:
-                    expiry = json_members({"ttl": seen.time_left()})
-                else:
-                    expiry = {"expires": time_text(seen.expires)} if seen.expires else {"ttl": "never"}
+                expiry = {"expires": time_text(seen.expires)} if seen.expires else {"ttl": "never"}
             check_time()
             start = self._cluster.now()
             try:
@@ -767,11 +761,6 @@ class Values(BaseBucket):
                 if not idempotent or self._cluster.now() >= end:
                     raise
                 outcome = "unknown"
-            except AnnulusError as error:
-                # Nodes of the first version know only how long a value lasts, not until when, and not "never".
-                if not knows_expires or error.problem.get("parameter") not in expiry:
-                    raise
-                self._cluster.lacks_expires_until = self._cluster.now() + 60
             yield Pause(random.uniform(0, 0.01))
 
     @method
@@ -873,7 +862,7 @@ class Counters(BaseBucket):
         With a `ttl`, the counter begins anew so long after its first increment. Later ones do not prolong this.
 
         After an `OutcomeUnknownError`, it may or may not have been added. `None` means that it was added, but the total
-        is not known, because a node of the first version has answered and cannot be asked.
+        is not known, because all owners of the key are away.
 
         In a strong bucket, the client retries, and the increment counts once. `idempotency_key` is as in `Bucket.put`.
         """
@@ -937,12 +926,12 @@ class Maps(BaseBucket):
     @method
     def set(self, key: Key, name: str, value: Key, **options: Unpack[WriteOptions]) -> Plan[None]:
         """Sets a field. If several clients set it at the same time, the latest value stays."""
-        yield from self._operate("set", key, options, {"field": name}, value)
+        yield from self._operate("set", key, options, {"field": as_bytes(name, "a field")}, value)
 
     @method
     def unset(self, key: Key, name: str, **options: Unpack[WriteOptions]) -> Plan[None]:
         """Removes a field, if it is there. If another client sets it at the same time, it stays."""
-        yield from self._operate("unset", key, options, {"field": name})
+        yield from self._operate("unset", key, options, {"field": as_bytes(name, "a field")})
 
 
 def check_name(what: str, name: str) -> None:
@@ -952,9 +941,7 @@ def check_name(what: str, name: str) -> None:
 
 
 def check_key(key: Key) -> None:
-    if not isinstance(key, str | bytes):
-        raise TypeError(f"a key must be str or bytes, not {type(key).__name__}")
-    if not key:
+    if not as_bytes(key):
         raise ValueError("a key must not be empty")
 
 
@@ -979,10 +966,6 @@ def is_computing() -> bool:
 def text_or_bytes(member: Any) -> Key:
     """A key, element or field in JSON. It is base64 if it is not UTF-8."""
     return b64decode(member["base64"]) if isinstance(member, dict) else member
-
-
-def as_bytes(key: Key) -> bytes:
-    return key.encode() if isinstance(key, str) else key
 
 
 def as_text(key: Key) -> str:

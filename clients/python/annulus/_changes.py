@@ -12,6 +12,7 @@ from ._buckets import base64, check_name, text_or_bytes
 from ._cluster import TRANSIENT, Pause, Plan, Request, T, log
 from ._errors import AnnulusError, TokenTooOldError, UnauthenticatedError, error_for
 from ._http import Response
+from ._json import as_bytes, to_json
 from ._options import Duration, seconds
 from ._strong import ABSENT
 from ._values import Entry, Key, Version, region_and_lag
@@ -72,6 +73,7 @@ class Feed:
     """One reader of changes, and how far it has come."""
 
     def __init__(self, bucket: BaseBucket, options: FeedOptions) -> None:
+        as_bytes(options.prefix, "the prefix")
         if options.consumer is not None:
             check_name("consumer", options.consumer)
         self._bucket = bucket
@@ -250,7 +252,7 @@ class Feed:
         return found
 
     def _put(self, consumer: str, members: Mapping[str, Any]) -> Plan[Response]:
-        content = json.dumps({"bucket": self._bucket.name, **members}).encode()
+        content = to_json({"bucket": self._bucket.name, **members})
         path = f"/v1/consumers/{consumer}"
         request = Request(f"store consumer {consumer}", "PUT", path, True, content=content, is_idempotent=True)
         return (yield from self._renewing(lambda: self._send(request)))

@@ -22,8 +22,8 @@ from ._errors import UnauthenticatedError
 from ._lease import Lease
 from ._links import Links
 from ._locks import AsyncLock, Lock
-from ._methods import Awaiting, Blocking
-from ._options import Duration, ReadOptions, check_names
+from ._methods import Awaiting, Blocking, checked
+from ._options import Duration, ReadOptions
 from ._pool import Pool, PoolClosedError
 from ._running import carry_out, carry_out_async
 from ._tracing import Trace
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+@checked
 class Client(Accounts, Links, Blocking):
     """A client of one cluster. Threads can share it, and processes that are forked later.
 
@@ -68,22 +69,27 @@ class Client(Accounts, Links, Blocking):
         self._pool = Pool()
         self._lock: contextlib.AbstractContextManager[Any] = contextlib.nullcontext()
 
+    @checked
     def bucket(self, name: str, merge: Merge | None = None) -> Bucket:
         """A bucket of values. `merge(a, b)` makes one value of two that were written concurrently."""
         return Bucket(self, name, merge)
 
+    @checked
     def counters(self, name: str) -> CounterBucket:
         """A bucket of counters."""
         return CounterBucket(self, name)
 
+    @checked
     def sets(self, name: str) -> SetBucket:
         """A bucket of sets."""
         return SetBucket(self, name)
 
+    @checked
     def maps(self, name: str) -> MapBucket:
         """A bucket of maps."""
         return MapBucket(self, name)
 
+    @checked
     def session(self, token: str = "new") -> Client:
         """Begins a session, or continues the one with this token.
 
@@ -128,6 +134,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_unlock_sessions)
 
 
+@checked
 class AsyncClient(Accounts, Links, Awaiting):
     """As `Client`, for asyncio. Its methods are coroutines.
 
@@ -149,22 +156,27 @@ class AsyncClient(Accounts, Links, Awaiting):
         super().__init__(urls, timeout, discover, Credentials(token, token_file, verify, cert), trace)
         self._pools = Pools()
 
+    @checked
     def bucket(self, name: str, merge: Merge | None = None) -> AsyncBucket:
         """As `Client.bucket`."""
         return AsyncBucket(self, name, merge)
 
+    @checked
     def counters(self, name: str) -> AsyncCounterBucket:
         """As `Client.counters`."""
         return AsyncCounterBucket(self, name)
 
+    @checked
     def sets(self, name: str) -> AsyncSetBucket:
         """As `Client.sets`."""
         return AsyncSetBucket(self, name)
 
+    @checked
     def maps(self, name: str) -> AsyncMapBucket:
         """As `Client.maps`."""
         return AsyncMapBucket(self, name)
 
+    @checked
     def session(self, token: str = "new") -> AsyncClient:
         """As `Client.session`."""
         session = copy.copy(self)
@@ -307,18 +319,15 @@ class AsyncChanges(AsyncIterator[Change]):
         await self.close()
 
 
-KEYS_OPTIONS = ("prefix", "timeout", "r", "sloppy")
-
-
 class BlockingBucket(BaseBucket, Blocking):
     _client: Client
 
     def _run(self, plan: Plan[T]) -> T:
         return self._client._run(plan)
 
+    @checked
     def keys(self, prefix: Key = "", **options: Unpack[ReadOptions]) -> Iterator[Key]:
         """Iterates over the keys, sorted by their bytes. Keys that are not UTF-8 are `bytes`. Not part of a session."""
-        check_names("keys", options, KEYS_OPTIONS)
         start = None
         while True:
             page = self._run(self._page(prefix, start, options))
@@ -327,6 +336,7 @@ class BlockingBucket(BaseBucket, Blocking):
             if start is None:
                 return
 
+    @checked
     def changes(
         self,
         since: str | int | None = None,
@@ -357,6 +367,7 @@ class BlockingBucket(BaseBucket, Blocking):
 class Bucket(BlockingBucket, Values):
     """A bucket of values. See `Client.bucket`."""
 
+    @checked
     def lock(
         self, key: Key, ttl: Duration, *, timeout: Duration | None = None, on_lost: Callable[[], object] | None = None
     ) -> Lock:
@@ -389,9 +400,9 @@ class AwaitingBucket(BaseBucket, Awaiting):
     async def _run(self, plan: Plan[T]) -> T:
         return await self._client._run(plan)
 
+    @checked
     async def keys(self, prefix: Key = "", **options: Unpack[ReadOptions]) -> AsyncIterator[Key]:
         """As `Bucket.keys`. Use it with `async for`."""
-        check_names("keys", options, KEYS_OPTIONS)
         start = None
         while True:
             page = await self._run(self._page(prefix, start, options))
@@ -401,6 +412,7 @@ class AwaitingBucket(BaseBucket, Awaiting):
             if start is None:
                 return
 
+    @checked
     def changes(
         self,
         since: str | int | None = None,
@@ -421,6 +433,7 @@ class AwaitingBucket(BaseBucket, Awaiting):
 class AsyncBucket(AwaitingBucket, Values):
     """A bucket of values. See `Client.bucket`."""
 
+    @checked
     def lock(
         self, key: Key, ttl: Duration, *, timeout: Duration | None = None, on_lost: Callable[[], object] | None = None
     ) -> AsyncLock:

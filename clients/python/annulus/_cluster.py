@@ -229,8 +229,6 @@ class Cluster:
         self._discover = discover
         self._trace = trace
         self._learn_at = now()
-        self.lacks_expires_until = 0.0
-        """Until when not to send the parameter `expires`, because a node of the first version has refused it."""
 
     def timeout(self, given: Duration | None = None) -> float:
         """The timeout of a call, in seconds."""

@@ -165,7 +165,7 @@ class NodeOverview:
     silent_seconds: int
     """For how long the answering node has not heard it."""
     report: NodeReport | None
-    """`None` if it has not answered in time, or runs a version without reports."""
+    """`None` if it has not answered in time."""
     problem: str | None = None
     """Why it and the answering node do not reach each other."""
     machine: str | None = None
@@ -227,7 +227,7 @@ class Overview:
     nodes: list[NodeOverview]
     """Sorted by name."""
     availability: Availability | None = None
-    """`None` if the node knows no ring yet, or runs an earlier version."""
+    """`None` if the node knows no ring yet."""
 
 
 @dataclass(frozen=True)
@@ -330,7 +330,7 @@ def overview_of(members: Mapping[str, Any]) -> Overview:
         attention=[build(Attention, item) for item in members["attention"]],
         load=build(Load, members["load"]),
         nodes=[build(NodeOverview, one, report=one["report"] and report_of(one["report"])) for one in members["nodes"]],
-        availability=members.get("availability") and availability_of(members["availability"]),
+        availability=members["availability"] and availability_of(members["availability"]),
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -11,6 +10,7 @@ from typing import Any, Literal
 from ._accounts import unreached
 from ._buckets import BaseClient, check_name, text_or_bytes
 from ._cluster import Plan, Request
+from ._json import to_json
 from ._methods import method
 from ._pem import File, certificates, certificates_in
 from ._values import Key, parse_time, time_of
@@ -125,7 +125,7 @@ class Links(BaseClient):
             "token": None if token is None else token.strip(),
             "authority": None if authority is None else pem_of(authority),
         }
-        content = json.dumps({member: value for member, value in document.items() if value is not None}).encode()
+        content = to_json({member: value for member, value in document.items() if value is not None})
         headers = {"content-type": "application/json"}
         # Not idempotent: a second attempt could undo a promotion.
         return self._link(Request(f"put link {name}", "PUT", path_of(name), True, {}, headers, content))
@@ -219,8 +219,8 @@ def link_of(members: Mapping[str, Any]) -> Link:
         received=members["received"],
         applied=members["applied"],
         concurrent=members["concurrent"],
-        # Earlier nodes lack these.
-        differs=members.get("differs", False),
+        differs=members["differs"],
+        # Nodes leave these out if they are empty or false.
         checking=members.get("checking"),
         verified=verification_of(members["verified"]) if members.get("verified") else None,
         waits_for=members.get("waits_for"),
@@ -233,5 +233,4 @@ def link_of(members: Mapping[str, Any]) -> Link:
 
 def verification_of(members: Mapping[str, Any]) -> Verification:
     keys = [text_or_bytes(key) for key in members["keys"]]
-    repaired = members.get("repaired", 0)
-    return Verification(time_of(members["at"]), members["compared"], members["different"], keys, repaired)
+    return Verification(time_of(members["at"]), members["compared"], members["different"], keys, members["repaired"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from . import _options
 from ._cluster import Plan
@@ -13,6 +13,7 @@ from ._cluster import Plan
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Blocking:
@@ -42,23 +43,37 @@ def method(plan: Callable[Concatenate[Any, P], Plan[T]]) -> Method[P, T]:
     """Decorates a method that returns a plan. When it is called, the object carries out the plan."""
     # So that help() shows the type of the result.
     plan.__annotations__["return"] = plan.__annotations__["return"].removeprefix("Plan[").removesuffix("]")
-    known = option_names(plan)
 
     @functools.wraps(plan)
     def call(self: Any, *args: P.args, **kwargs: P.kwargs) -> Any:
-        if known is not None:
-            _options.check_names(plan.__name__, kwargs, known)
         return self._run(plan(self, *args, **kwargs))
 
-    return call
+    return checked(call)
 
 
-def option_names(function: Callable[..., Any]) -> frozenset[str] | None:
-    """The keywords of a function that takes `**options: Unpack[SomeOptions]`. `None` for other functions."""
-    parameters = inspect.signature(function).parameters.values()
-    for parameter in parameters:
+def checked(target: F) -> F:
+    """Decorates a function or a class, so that it refuses unknown keywords at once, and names the right ones."""
+    function: Any = vars(target)["__init__"] if isinstance(target, type) else target
+    known = keywords_of(function)
+
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        _options.check_names(target.__name__, kwargs, known)
+        return function(*args, **kwargs)
+
+    if isinstance(target, type):
+        target.__init__ = call  # type: ignore[misc]
+        return target
+    return cast(F, call)
+
+
+def keywords_of(function: Callable[..., Any]) -> set[str]:
+    """The names of the parameters, and those in `**options: Unpack[SomeOptions]`."""
+    names: set[str] = set()
+    for parameter in inspect.signature(function).parameters.values():
         if parameter.kind is parameter.VAR_KEYWORD:
             kind = getattr(_options, parameter.annotation.removeprefix("Unpack[").removesuffix("]"))
-            named = {other.name for other in parameters if other.kind is not parameter.VAR_KEYWORD}
-            return frozenset((named - {"self"}) | kind.__optional_keys__)
-    return None
+            names |= kind.__optional_keys__
+        elif parameter.name != "self":
+            names.add(parameter.name)
+    return names

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 from difflib import get_close_matches
 from typing import Any, Literal, TypedDict
-
-from ._warnings import warn
 
 Quorum = int | Literal["one", "quorum", "all", "local_quorum", "each_quorum"]
 """How many replicas must answer. The last two are only for buckets with `regions`."""
@@ -21,19 +19,22 @@ Duration = float | str | timedelta
 class ReadOptions(TypedDict, total=False):
     """`timeout` is for the whole call, or for each request of a call about many keys.
 
-    `siblings="latest"` returns only the newest value of a key. The others are explained in `docs/http-api.md`.
+    The others are explained in `docs/http-api.md`.
     """
 
     timeout: Duration
     r: Quorum
     sloppy: bool
-    siblings: Literal["latest"]
 
 
 class GetOptions(ReadOptions, total=False):
-    """With `stale`, the nearest copy answers, also without a majority. Its value may be old."""
+    """With `stale`, the nearest copy answers, also without a majority. Its value may be old.
+
+    `siblings="latest"` returns only the newest value of a key.
+    """
 
     stale: bool
+    siblings: Literal["latest"]
 
 
 class WriteOptions(TypedDict, total=False):
@@ -60,6 +61,10 @@ class UpdateOptions(PutOptions, total=False):
 class Settings(TypedDict, total=False):
     """The declaration of a bucket, as explained in `docs/http-api.md`."""
 
+    bucket: str
+    """Only in what the nodes answer. In a declaration, it must be the name of the bucket."""
+    declared: bool
+    """Only in what the nodes answer. A declaration ignores it."""
     consistency: Literal["eventual", "strong"]
     survives: Literal["region", "node", "nothing"]
     """Only in what the nodes answer. A declaration ignores it."""
@@ -140,33 +145,24 @@ def json_members(options: Mapping[str, Any]) -> dict[str, Any]:
     return members
 
 
-ABOUT_KEYS = ("r", "w", "sloppy", "durability")
-CONDITIONS = ("context", "if_match", "if_none_match")
-
-TOLERATED = {
-    **dict.fromkeys(["get", "read", "put", "delete", "increment", "add", "remove", "set", "unset"], ABOUT_KEYS),
-    **dict.fromkeys(["get_many", "delete_many"], (*ABOUT_KEYS, *CONDITIONS)),
-    "put_many": (*ABOUT_KEYS, *CONDITIONS, "meta", "content_type"),
-    "keys": ("limit", "start"),
-    "declare": ("timeout", "bucket", "declared"),
-}
-"""By method: the options that nodes accept besides those of the method. Released programs may pass them."""
+SYNONYMS = {"ifnonematch": ["if_absent"], "ca": ["verify", "authority"], "authority": ["verify"]}
+"""For the names that HTTP, the TypeScript client and the command line have for an option: those of this client."""
 
 
-def check_names(operation: str, options: Mapping[str, Any], known: Collection[str]) -> None:
-    """Refuses unknown options, so that a typing mistake does not change what a call does.
+def check_names(operation: str, names: Iterable[str], known: Collection[str]) -> None:
+    """Refuses unknown options, so that a typing mistake does not change what a call does."""
+    for name in names:
+        if name not in known:
+            raise TypeError(f"{operation}() has no option {name!r}. {advice_for(str(name), known)}")
 
-    Those that the nodes accept only cause a warning. So do those that are `None`, because they are not sent.
-    """
-    for name, value in options.items():
-        if name in known:
-            continue
-        if value is None or name in TOLERATED.get(operation, ()):
-            warn(
-                f"{operation}() has no option {name!r}. The call goes on, but the option may have no effect. "
-                f"The options are {', '.join(sorted(known))}"
-            )
-            continue
-        nearest = get_close_matches(name, known, 1)
-        hint = f"Did you mean {nearest[0]!r}?" if nearest else f"It has {', '.join(sorted(known))}."
-        raise TypeError(f"{operation}() has no option {name!r}. {hint}")
+
+def advice_for(name: str, known: Collection[str]) -> str:
+    simplified = re.sub("[_-]", "", name.lower())
+    nearest = [other for other in SYNONYMS.get(simplified, ()) if other in known]
+    if simplified not in ("ifnonematch", "ifabsent"):  # `if_match` looks alike, but does the opposite.
+        nearest += get_close_matches(name.lower(), known, 1)
+    if nearest:
+        return f"Did you mean {nearest[0]!r}?"
+    if simplified in ("ifmatch", "ifnonematch", "ifabsent") and "if_match" not in known:
+        return "For a condition, use put() or delete()."
+    return f"It has {', '.join(sorted(known)) or 'none'}."

@@ -6,15 +6,15 @@ import json
 from base64 import b64decode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
 from functools import reduce
 from typing import Any
 
 from ._errors import SiblingsError
 from ._http import Response
+from ._json import as_bytes, to_json
 from ._strong import ABSENT, context_of, revision_of
-from ._warnings import warn
 
 Key = str | bytes
 """A key: text, which is stored as UTF-8, or any bytes."""
@@ -31,29 +31,8 @@ def encode(value: Any) -> tuple[bytes, str]:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value), "application/octet-stream"
     if isinstance(value, str):
-        return value.encode(), "text/plain; charset=utf-8"
-    text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-    check_names(value)
-    return text.encode(), "application/json"
-
-
-def check_names(value: Any) -> None:
-    """Warns if JSON turns the keys of a dictionary into text. Then `get` does not return what `put` was given."""
-    inner = [value]
-    while inner:
-        value = inner.pop()
-        if isinstance(value, dict):
-            for key in value:
-                if not isinstance(key, str):
-                    # Without the key itself, so that Python does not repeat the warning for each value.
-                    warn(
-                        f"a dictionary has a key of the type {type(key).__name__}. JSON stores it as text, so get() "
-                        "returns it as str. Convert the keys to str first"
-                    )
-                    return
-            inner.extend(value.values())
-        elif isinstance(value, (list, tuple)):
-            inner.extend(value)
+        return as_bytes(value, "the value"), "text/plain; charset=utf-8"
+    return to_json(value), "application/json"
 
 
 def decode(data: bytes, content_type: str) -> Any:
@@ -117,8 +96,6 @@ class Entry:
     etag: str | None
     """Changes with each change of the key. Pass it to `put` or `delete` as `if_match`."""
     merge: Merge | None = field(default=None, repr=False)
-    read_at: datetime | None = field(default=None, repr=False, compare=False)
-    """When the node sent this, by its clock."""
     region: str | None = field(default=None, compare=False)
     """The region whose copies have answered. `None` if the bucket has no `regions`."""
     revision: int | None = field(default=None, kw_only=True)
@@ -143,10 +120,6 @@ class Entry:
         known = [time for time in times if time]
         return max(known) if known and len(known) == len(times) else None
 
-    def time_left(self) -> timedelta | None:
-        """How long the value still had when it was read. `None` if it does not expire."""
-        return self.expires - (self.read_at or datetime.now(timezone.utc)) if self.expires else None
-
     @classmethod
     def from_response(cls, name: str, response: Response, merge: Merge | None) -> Entry:
         headers = response.headers
@@ -160,9 +133,8 @@ class Entry:
             modified = parse_date(headers.get("last-modified"))
             expires = parse_time(headers.get("annulus-expires"))
             versions = [Version(decode(response.content, content_type), content_type, meta, modified, expires)]
-        read_at = parse_date(headers.get("date"))
         region, behind = region_and_lag(response)
-        entry = (name, versions, context_of(response), headers.get("etag"), merge, read_at, region)
+        entry = (name, versions, context_of(response), headers.get("etag"), merge, region)
         return cls(*entry, revision=revision_of(response), is_stale="annulus-stale" in headers, behind_seconds=behind)
 
     @classmethod

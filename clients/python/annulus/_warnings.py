@@ -1,4 +1,4 @@
-"""Warns about calls that work, but may not do what their author wants."""
+"""Warns of what needs attention, although the call has worked."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import warnings
 
 
 class UsageWarning(UserWarning):
-    """A call has worked, but may not do what you want. For example, it has an option that has no effect there."""
+    """A call has worked, but something needs attention. For example, a node may still run a link that was deleted."""
 
 
 def warn(message: str) -> None:

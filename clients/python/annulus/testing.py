@@ -18,8 +18,10 @@ from contextlib import contextmanager
 
 from ._clients import Client
 from ._errors import AnnulusError
+from ._methods import checked
 
 
+@checked
 @contextmanager
 def node(program: str | os.PathLike[str] | None = None) -> Iterator[str]:
     """Runs `annulus dev` on a free port, and gives its URL. At the end, the node stops and its data is deleted.
@@ -64,14 +66,8 @@ def is_ready(url: str) -> bool:
 
 def empty(client: Client) -> None:
     """Deletes all links, keys, declarations and consumers of a cluster."""
-    try:
-        links = client.links()
-    except AnnulusError as error:
-        if error.status != 404:
-            raise
-        links = []  # Earlier nodes have no links.
     # First, because a link would bring new keys, and a standby would refuse to delete them.
-    for link in links:
+    for link in client.links():
         client.delete_link(link.name)
     for consumer in client.consumers():
         client.delete_consumer(consumer["consumer"])

@@ -23,8 +23,8 @@ def program() -> str:
     if given := os.environ.get("ANNULUS_BIN"):
         return os.path.abspath(given)
     root = SCRIPT.parents[1]
-    subprocess.run(["cargo", "build", "--release", "--bin", "annulus"], cwd=root, check=True)
-    return str(root / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / "annulus")
+    subprocess.run(["cargo", "build", "--bin", "annulus"], cwd=root, check=True)
+    return str(root / os.environ.get("CARGO_TARGET_DIR", "target") / "debug" / "annulus")
 
 
 class LocalCluster:

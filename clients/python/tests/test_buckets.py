@@ -232,15 +232,6 @@ def test_failed_operations_of_a_batch_are_sent_again() -> None:
     assert [len(lines) for lines in sent] == [2, 1]
 
 
-def test_unknown_options_are_refused_with_the_nearest_name() -> None:
-    with pytest.raises(TypeError, match=r"put\(\) has no option 'tll'. Did you mean 'ttl'"):
-        bucket_of().put("k", 1, tll=5)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="Did you mean 'if_match'"):
-        bucket_of().put("k", 1, ifmatch="e")  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="Did you mean 'max_siblings'"):
-        bucket_of().declare(maxsiblings=5)  # type: ignore[call-arg]
-
-
 @pytest.mark.parametrize("ttl", [5400, "1h 30m", "1.5 hours", "90min", timedelta(minutes=90)])
 def test_durations_take_the_same_forms_everywhere(ttl: Any) -> None:
     seen: list[Attempt] = []
@@ -259,23 +250,12 @@ def test_durations_take_the_same_forms_everywhere(ttl: Any) -> None:
 def test_update_keeps_the_expiry() -> None:
     seen: list[Attempt] = []
     expiring = {"annulus-context": "c", "etag": '"e"', "annulus-expires": "2030-01-01T00:00:00.120Z"}
-    old_node = failure(400, parameter="expires")
-    dated = {**expiring, "date": "Mon, 31 Dec 2029 23:59:00 GMT"}
     bucket = bucket_of(*[lambda _: Response(200, expiring, b"1"), written(seen)] * 2)
     bucket.update("k", lambda _: 2)
     bucket.update("k", lambda _: 2, ttl=5)
     assert [params(step).get("expires") for step in seen] == ["2030-01-01T00:00:00.120Z", None]
-    bucket = bucket_of(
-        lambda _: Response(200, dated, b"1"), old_node, lambda _: Response(200, dated, b"1"), written(seen)
-    )
-    bucket.update("k", lambda _: 2)
-    assert params(seen[2])["ttl"] == "60120ms"
-    lasting = {"annulus-context": "c", "etag": '"e"'}
-    bucket = bucket_of(*[lambda _: Response(200, lasting, b"1"), written(seen)] * 2)
-    bucket.update("k", lambda _: 2)
-    bucket._cluster.lacks_expires_until = float("inf")
-    bucket.update("k", lambda _: 2)
-    assert [params(step).get("ttl") for step in seen[3:]] == ["never", None]
+    bucket_of(stored(1), written(seen)).update("k", lambda _: 2)
+    assert params(seen[2])["ttl"] == "never"
 
 
 def test_touch_says_whether_there_is_a_value() -> None:
@@ -301,7 +281,7 @@ def test_idempotent_put_is_sent_again() -> None:
 def test_increment_returns_the_total() -> None:
     counted = Response(204, {"annulus-context": "c", "annulus-count": "12"})
     assert client_of(lambda _: counted).counters("b").increment("k", 2) == 12
-    # Nodes of the first version do not say it.
+    # A node does not say it while all owners of the key are away.
     seen: list[Attempt] = []
     assert client_of(written(seen), stored(7)).counters("b").increment("k") == 7
     assert client_of(written(seen), stored(1)).counters("b").increment("k", ttl="1m") == 1

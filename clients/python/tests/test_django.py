@@ -7,6 +7,7 @@ import multiprocessing
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -128,8 +129,8 @@ def test_timeouts_reach_the_nodes(cluster: LocalCluster, client: Client) -> None
     cache = open_cache(cluster, "", bucket=bucket.name)
 
     def seconds_left() -> float | None:
-        left = bucket.read("::1:k").time_left()
-        return left.total_seconds() if left else None
+        expires = bucket.read("::1:k").expires
+        return expires.timestamp() - time.time() if expires else None
 
     cache.set("k", 1)
     assert seconds_left() == pytest.approx(300, abs=20)

@@ -217,19 +217,19 @@ def test_store_with_a_standby_can_be_emptied(source: Client, source_url: str) ->
         assert client.links() == [] and client.buckets() == []
 
 
-EARLIER: dict[str, Any] = {
+UNCHECKED: dict[str, Any] = {
     **{"link": "dr", "bucket": "b", "from": [], "source_bucket": "b", "standby": True, "state": "following"},
     **dict.fromkeys(["error", "warning", "node", "source_cluster", "current_at"]),
     **dict.fromkeys(["behind_seconds", "received", "applied", "concurrent"], 0),
+    "differs": False,
 }
-"""A link as nodes show it that cannot verify."""
 
 
 def test_link_says_what_differs() -> None:
-    verified = {"at": "2027-01-31T18:00:00.000Z", "compared": 60, "different": 1, "keys": ["k"]}
-    present = {**EARLIER, "differs": True, "checking": "keep-both", "verified": verified}
-    earlier, link = client_of(lambda _: respond(200, {"links": [EARLIER, present]})).links()
-    assert (earlier.differs, earlier.checking, earlier.verified) == (False, None, None)
+    verified = {"at": "2027-01-31T18:00:00.000Z", "compared": 60, "repaired": 0, "different": 1, "keys": ["k"]}
+    present = {**UNCHECKED, "differs": True, "checking": "keep-both", "verified": verified}
+    unchecked, link = client_of(lambda _: respond(200, {"links": [UNCHECKED, present]})).links()
+    assert (unchecked.differs, unchecked.checking, unchecked.verified) == (False, None, None)
     assert (link.differs, link.checking) == (True, "keep-both")
     assert link.verified == Verification(datetime(2027, 1, 31, 18, tzinfo=timezone.utc), 60, 1, ["k"])
 
@@ -240,7 +240,7 @@ def test_verification_is_repeated_but_a_repair_is_not() -> None:
     def accept(step: Attempt) -> Response:
         assert step.method == "POST" and step.path.startswith("/v1/links/dr?")
         seen.append(params(step))
-        return respond(202, EARLIER)
+        return respond(202, UNCHECKED)
 
     assert client_of(broken, accept).verify_link("dr").name == "dr"
     client_of(accept).repair_link("dr", keep="source")

@@ -26,7 +26,6 @@ from annulus import (
     ConditionFailedError,
     OutcomeUnknownError,
     SiblingsError,
-    UsageWarning,
     testing,
 )
 
@@ -263,9 +262,7 @@ def test_bucket_with_keys_moves(cluster: LocalCluster) -> None:
         bucket.declare(regions={"default": 3})
         moving = shown()
         assert moving["change"].isdigit() and moving["regions"] == {"default": 3}
-        with pytest.warns(UsageWarning) as warnings:
-            bucket.declare(**moving)
-        assert not any("no option 'change'" in str(warning.message) for warning in warnings)
+        bucket.declare(**moving)
         assert moved()["regions"] == {"default": 3}
 
         with pytest.raises(AnnulusError, match="status 409"):

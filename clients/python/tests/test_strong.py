@@ -68,7 +68,6 @@ def test_other_calls_work_in_a_strong_bucket(client: Client) -> None:
     assert (list(bucket.keys()), bucket.clear()) == (["a"], 1)
 
 
-@pytest.mark.filterwarnings("ignore::annulus.UsageWarning")
 def test_declaration_can_be_sent_back(client: Client) -> None:
     bucket = strong(client, "declared")
     [found] = [one for one in client.buckets() if one["bucket"] == "declared"]
