@@ -2,6 +2,7 @@
 
 import { checkName } from "./changes.js";
 import type { Answer, CallOptions, Cluster, Request } from "./cluster.js";
+import { toJson } from "./json.js";
 import { checkNames } from "./options.js";
 import { type Key, textOrBytes, toBase64, toBytes, toText } from "./values.js";
 
@@ -78,19 +79,22 @@ export class Accounts {
    * an account may exist whose token nobody has: use `replaceToken`.
    */
   async put(name: string, settings: AccountSettings, options: PutAccountOptions = {}): Promise<AccountChange> {
+    const call = this.#cluster.begin(options, "ifMatch", "ifAbsent");
     // What `get` returns is valid here.
     const known = ["rights", "admin", "monitor", "limits", "expires"];
-    checkNames(settings, known, ["name", "expired", "etag", "unreached"]);
+    checkNames(settings, [...known, "name", "expired", "etag", "unreached"]);
+    checkNames(settings.limits ?? {}, ["requests", "bytes", "connections"]);
+    for (const right of settings.rights ?? []) checkNames(right, ["bucket", "prefix", "may"]);
     const { admin, monitor, limits, expires } = settings;
     const rights = settings.rights?.map(({ prefix = "", ...members }) => {
       return { ...members, prefix: typeof prefix === "string" ? prefix : { base64: toBase64(prefix) } };
     });
-    const body = toBytes(JSON.stringify({ rights, admin, monitor, limits, expires: expires?.toISOString() }));
+    const body = toBytes(toJson({ rights, admin, monitor, limits, expires: expires?.toISOString() }));
     const headers = new Headers({ "content-type": "application/json" });
     if (options.ifMatch !== undefined) headers.set("if-match", options.ifMatch);
     if (options.ifAbsent) headers.set("if-none-match", "*");
     const request = { ...about(name, "put account", "PUT"), headers, body };
-    return changeOf(await this.#send(request, options, "ifMatch", "ifAbsent"));
+    return changeOf(await this.#cluster.send(request, call));
   }
 
   async get(name: string, options: CallOptions = {}): Promise<Account> {
@@ -132,8 +136,8 @@ export class Accounts {
     return stored.map(({ serial, revoked }) => ({ serial, revoked: new Date(revoked) }));
   }
 
-  #send(request: Request, options: CallOptions, ...names: string[]): Promise<Answer> {
-    return this.#cluster.send(request, this.#cluster.begin(options, ...names));
+  #send(request: Request, options: CallOptions): Promise<Answer> {
+    return this.#cluster.send(request, this.#cluster.begin(options));
   }
 }
 

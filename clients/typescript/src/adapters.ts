@@ -149,10 +149,17 @@ export async function* pagesOf(bucket: Bucket<unknown> | CounterBucket, prefix: 
 /** What is stored for a long key. Its name is only a hash, and a listing must return the key. */
 interface Labelled {
   key: string;
+  /** The key has half of a character, which a value must not have. */
+  isEscaped?: true;
   value: unknown;
 }
 
-const pack = (name: string, key: string, value: unknown) => (name.includes(HASHED) ? { key, value } : value);
+function pack(name: string, key: string, value: unknown): unknown {
+  if (!name.includes(HASHED)) return value;
+  return key.isWellFormed() ? { key, value } : { key: escapeKey(key), isEscaped: true, value };
+}
+
+const labelOf = ({ key, isEscaped }: Labelled) => (isEscaped ? unescapeKey(key) : key);
 const unpack = (name: string, stored: unknown) => (name.includes(HASHED) ? (stored as Labelled)?.value : stored);
 
 /** A `ttl` in milliseconds as the nodes take it. Without "never", the `ttl` of the bucket would apply. */
@@ -269,7 +276,10 @@ export class Values {
     const start = startOf(this.#prefix).length;
     for await (const page of pagesOf(bucket, this.#prefix)) {
       for (const [name, stored] of await bucket.getMany(page)) {
-        yield [name.includes(HASHED) ? (stored as Labelled).key : unescapeKey(name.slice(start)), unpack(name, stored)];
+        yield [
+          name.includes(HASHED) ? labelOf(stored as Labelled) : unescapeKey(name.slice(start)),
+          unpack(name, stored),
+        ];
       }
     }
   }

@@ -2,6 +2,7 @@
 
 import type { CallOptions, Cluster } from "./cluster.js";
 import { AnnulusError } from "./errors.js";
+import { toJson } from "./json.js";
 import { checkNames, type Duration, durationText } from "./options.js";
 import { type IdempotencyOptions, idempotencyHeaders } from "./strong.js";
 import { decodeVersion, encode, type Key, toBase64, toBytes, toText } from "./values.js";
@@ -51,7 +52,6 @@ export async function atomic<L extends readonly AnyLine[], T>(
   options: AtomicOptions,
   convert: (value: unknown) => T,
 ): Promise<LineResults<L, T>> {
-  checkNames(options, ["idempotencyKey", "timeout", "signal", "explain"], []);
   const call = cluster.begin(options, "idempotencyKey");
   const [first] = lines;
   if (!first) return [] as LineResults<L, T>;
@@ -78,7 +78,7 @@ const OWN_MEMBERS: Record<string, string[]> = {
 
 function lineText(bucket: string, line: AnyLine): string {
   // A condition with a typing mistake must not be ignored.
-  checkNames(line, OWN_MEMBERS[line.op] ?? [], ["op", "key", "ifMatch", "ifAbsent"]);
+  checkNames(line, ["op", "key", "ifMatch", "ifAbsent", ...(OWN_MEMBERS[line.op] ?? [])]);
   const common = {
     op: line.op,
     bucket,
@@ -87,12 +87,11 @@ function lineText(bucket: string, line: AnyLine): string {
     if_none_match: line.ifAbsent ? "*" : undefined,
     ttl: "ttl" in line && line.ttl !== undefined ? durationText(line.ttl) : undefined,
   };
-  // `JSON.stringify` refuses a `bigint`.
-  if (line.op === "increment") return `${JSON.stringify(common).slice(0, -1)},"by":${BigInt(line.by ?? 1)}}`;
-  if (line.op !== "put") return JSON.stringify(common);
+  if (line.op === "increment") return toJson({ ...common, by: BigInt(line.by ?? 1) });
+  if (line.op !== "put") return toJson(common);
   const [value, usualType] = encode(line.value);
   const { contentType = usualType, meta } = line;
-  return JSON.stringify({ ...common, value: toBase64(value), content_type: contentType, meta });
+  return toJson({ ...common, value: toBase64(value), content_type: contentType, meta });
 }
 
 function resultOf<T>(text: string, convert: (value: unknown) => T): LineResult<T> {

@@ -16,8 +16,9 @@ import {
   StandbyError,
 } from "./errors.js";
 import { type Explanation, explanationOf, type KeyGroup } from "./inspect.js";
+import { toJson } from "./json.js";
 import { Lock, type LockOptions } from "./locks.js";
-import { checkNames, type Duration, durationText, refuseConditions } from "./options.js";
+import { CALL_OPTIONS, checkNames, checkObject, type Duration, durationText } from "./options.js";
 import { Progress } from "./progress.js";
 import { type Call, now, wait } from "./queue.js";
 import {
@@ -34,7 +35,6 @@ import {
   decodeVersion,
   decodeVersions,
   type Entry,
-  elementBytes,
   encode,
   entryOf,
   type Key,
@@ -52,7 +52,6 @@ import {
   toText,
   type Written,
 } from "./values.js";
-import { warn } from "./warnings.js";
 
 /** How many replicas must answer. The last two are only for buckets with `regions`. */
 export type Quorum = number | "one" | "quorum" | "all" | "local_quorum" | "each_quorum";
@@ -108,8 +107,10 @@ export interface PutOptions extends DeleteOptions, TtlOptions {
   idempotent?: boolean;
 }
 
-const GUARDS = ["context", "ifMatch", "ifAbsent", "idempotencyKey"];
-const PUT_OPTIONS = [...GUARDS, "contentType", "meta", "idempotent"];
+/** Each call about keys takes all of these, so that one object can serve reads and writes. */
+const QUORUMS = ["r", "w", "sloppy", "durability"];
+const DELETE_OPTIONS = [...QUORUMS, "context", "ifMatch", "idempotencyKey"];
+const PUT_OPTIONS = [...DELETE_OPTIONS, "ifAbsent", "ttl", "contentType", "meta", "idempotent"];
 
 export interface TouchOptions extends WriteOptions {
   /** The value expires after this time from now, or never with `"never"`. */
@@ -157,7 +158,7 @@ type StoredDeclaration = Omit<Declaration, "maxSiblings" | "lacksKeys"> & {
 };
 
 export function declarationOf(stored: StoredDeclaration): Declaration {
-  // Earlier nodes list only declared buckets, and do not say so.
+  // Nodes mark only the buckets that are not declared.
   const { max_siblings: maxSiblings, lacks_keys: lacksKeys, declared = true, ...members } = stored;
   return { ...members, declared, maxSiblings, ...(lacksKeys && { lacksKeys }) };
 }
@@ -175,6 +176,12 @@ export type SettingsPatch = { [Name in keyof Settings]?: Settings[Name] | null }
   /** Lets a strong bucket serve again after a standby was promoted without its keys. */
   acceptLoss?: boolean;
 };
+
+/** The members of a `Declaration`. `declare` and `configure` take them all, so that they take what `declaration` returns. */
+const DECLARATION: readonly (keyof Declaration)[] = [
+  ...(["consistency", "conflicts", "n", "regions", "home", "r", "w", "sloppy", "durability", "ttl"] as const),
+  ...(["maxSiblings", "bucket", "survives", "lacksKeys", "change", "declared"] as const),
+];
 
 /** Options of a read and a write. */
 type UpdateOptions = ReadOptions & TtlOptions & { idempotent?: boolean };
@@ -213,9 +220,10 @@ abstract class Keys {
    * `ConditionFailedError` if a counter has changed since the `context` was read.
    */
   async delete(key: Key, options: DeleteOptions = {}): Promise<string> {
+    const call = this.cluster.begin(options, ...DELETE_OPTIONS);
     const request = { params: parameters(options), headers: guards(options), idempotencyKey: options.idempotencyKey };
-    const answer = await this.send("DELETE", key, this.cluster.beginTolerant(options, ...GUARDS), request);
-    return isStrongAnswer(answer.headers) ? ABSENT : contextOf(answer, { isWrite: true });
+    const answer = await this.send("DELETE", key, call, request);
+    return isStrongAnswer(answer.headers) ? ABSENT : contextOf(answer);
   }
 
   /** Returns the group of a key, with its leader. `undefined` if the bucket is not strong. */
@@ -250,9 +258,10 @@ abstract class Keys {
     start?: string,
     options: ReadOptions = {},
   ): Promise<KeyPage<K>> {
-    const params = { ...parameters(options), prefix, start };
+    const call = this.cluster.begin(options, ...QUORUMS);
+    const params = { r: options.r, sloppy: options.sloppy, prefix: toBytes(prefix, "the prefix"), start };
     const request = { operation: `list ${this.name}`, method: "GET", path: `/v1/kv/${this.name}`, params };
-    const answer = await this.cluster.send(request, this.cluster.beginTolerant(options));
+    const answer = await this.cluster.send(request, call);
     const { keys, next } = JSON.parse(toText(answer.body));
     return { keys: keys.map(textOrBytes), next: next ?? undefined, ...servedOf(answer) };
   }
@@ -271,11 +280,9 @@ abstract class Keys {
    * each page of 1000 keys.
    */
   async clear(options: WriteOptions = {}): Promise<number> {
-    checkNames(options, []);
-    const { w, durability, ...reading } = options;
     let count = 0;
     let deletions: Promise<unknown>[] = [];
-    for await (const page of this.#pages("", reading)) {
+    for await (const page of this.#pages("", options)) {
       const deletion = this.batch("delete", new Map(page.map((key) => [key, {}])), options, undefined);
       deletion.catch(() => {}); // It is thrown below.
       deletions.push(deletion);
@@ -297,6 +304,7 @@ abstract class Keys {
    * `Client.buckets` shows its ID as `change`.
    */
   async declare(settings: Settings = {}, options: CallOptions = {}): Promise<void> {
+    checkNames(settings, DECLARATION);
     await this.#configure("declare", "PUT", options, this.#declaration(declarable(settings)));
   }
 
@@ -316,6 +324,7 @@ abstract class Keys {
 
   /** Changes these settings of the bucket, and keeps the others. `null` gives a setting its default. */
   async configure(settings: SettingsPatch, options: CallOptions = {}): Promise<void> {
+    checkNames(settings, [...DECLARATION, "acceptLoss"]);
     await this.#configure("configure", "PATCH", options, this.#declaration(settings));
   }
 
@@ -331,7 +340,7 @@ abstract class Keys {
     // If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
     const conflicts = this.conflicts === "siblings" ? undefined : this.conflicts;
     const renamed = { max_siblings: maxSiblings, accept_loss: acceptLoss };
-    return toBytes(JSON.stringify({ conflicts, ...renamed, ttl: lifetime, ...settings }));
+    return toBytes(toJson({ conflicts, ...renamed, ttl: lifetime, ...settings }));
   }
 
   /** Removes the bucket's declaration. This fails while the bucket holds keys. */
@@ -343,7 +352,7 @@ abstract class Keys {
     const path = `/v1/buckets/${this.name}`;
     const request: Request = { operation: `${operation} ${this.name}`, method, path, isWrite: true, body };
     // The node may wait for a change of the ring, and no second attempt follows one without an answer.
-    const answer = await this.cluster.send({ ...request, attemptShare: 1 }, this.cluster.beginTolerant(options));
+    const answer = await this.cluster.send({ ...request, attemptShare: 1 }, this.cluster.begin(options));
     this.cluster.consistencies.learnFromDeclaration(this.name, answer);
   }
 
@@ -388,7 +397,7 @@ abstract class Keys {
     if (session) {
       session.token = answer.headers.get("annulus-session") ?? session.token;
       if (isStrongAnswer(answer.headers)) session.contexts.delete(path);
-      else session.contexts.set(path, contextOf(answer, { isWrite }));
+      else session.contexts.set(path, contextOf(answer));
     }
     return answer;
   }
@@ -400,9 +409,9 @@ abstract class Keys {
     options: ReadOptions & TtlOptions,
     merge: Merge<T> | undefined,
   ): Promise<Map<K, Entry<T>>> {
-    if (operation !== "get") refuseConditions(options);
-    const call = this.cluster.beginTolerant(options);
+    const call = this.cluster.begin(options, ...QUORUMS, ...(operation === "put" ? ["ttl"] : []));
     const common = { op: operation, bucket: this.name, ...parameters(options) };
+    toJson(common); // Checks the options once. The rest of a line is base64.
     const entries = new Map<K, Entry<T>>();
     const errors = new Map<K, AnnulusError>();
     let lines = Array.from(members, ([key, its]): Line<K> => {
@@ -518,8 +527,8 @@ export class Bucket<T> extends Keys {
   }
 
   /** Returns everything about a key: its versions with their metadata, its context, ETag and revision. */
-  read(key: Key, options: GetOptions = {}): Promise<Entry<T>> {
-    return this.#read(key, options, this.cluster.beginTolerant(options, "stale"));
+  async read(key: Key, options: GetOptions = {}): Promise<Entry<T>> {
+    return this.#read(key, options, this.cluster.begin(options, ...QUORUMS, "stale"));
   }
 
   async #read(key: Key, { r, sloppy, stale }: GetOptions, call: Call): Promise<Entry<T>> {
@@ -546,14 +555,16 @@ export class Bucket<T> extends Keys {
 
   /** As `put`, but also returns the new ETag and revision of a key in a strong bucket. */
   async write(key: Key, value: T, options: PutOptions = {}): Promise<Written> {
+    const call = this.cluster.begin(options, ...PUT_OPTIONS);
+    checkObject(options.meta ?? {}, "meta");
     const [body, contentType] = encode(value);
     const headers: TextHeaders = { "content-type": options.contentType ?? contentType, ...guards(options) };
     for (const [name, text] of Object.entries(options.meta ?? {})) headers[META + name] = text;
     const { idempotent: isIdempotent, idempotencyKey } = options;
     const request = { params: parameters(options), headers, body, isIdempotent, idempotencyKey };
-    const answer = await this.send("PUT", key, this.cluster.beginTolerant(options, ...PUT_OPTIONS), request);
+    const answer = await this.send("PUT", key, call, request);
     const etag = answer.headers.get("etag") ?? undefined;
-    return { context: contextOf(answer, { isWrite: true }), etag, revision: revisionOf(answer) };
+    return { context: contextOf(answer), etag, revision: revisionOf(answer) };
   }
 
   /**
@@ -561,7 +572,7 @@ export class Bucket<T> extends Keys {
    * `true`. In an eventual one, that holds while no node fails.
    */
   async deleteIfPresent(key: Key, options: WriteOptions & IdempotencyOptions = {}): Promise<boolean> {
-    checkNames(options, ["idempotencyKey"]);
+    checkNames(options, [...QUORUMS, "idempotencyKey", ...CALL_OPTIONS]);
     try {
       await this.delete(key, { ...options, ifMatch: "*" });
       return true;
@@ -601,9 +612,7 @@ export class Bucket<T> extends Keys {
    * for example to add an item to a list that has each item once.
    */
   async update(key: Key, change: (value: T | undefined) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
-    refuseConditions(options);
-    const { idempotent, ...others } = options;
-    const call = this.cluster.beginTolerant(others);
+    const call = this.cluster.begin(options, ...QUORUMS, "ttl", "idempotent");
     const path = `${this.name}/${pathOf(key)}`;
     return this.cluster.updates.run(this.full(key), path, call, () => this.#replace(key, change, options, call));
   }
@@ -639,8 +648,8 @@ export class Bucket<T> extends Keys {
       const [body, contentType] = encode(value);
       const condition = versions.length > 0 ? { ifMatch: etag } : { ifAbsent: true };
       const headers = { "content-type": contentType, ...guards({ context, ...condition }) };
-      const { knowsExpires } = this.cluster;
-      const expiry = params.ttl === undefined && versions.length > 0 ? expiryOf(expires, knowsExpires) : {};
+      const unchanged = expires ? { expires: expires.toISOString() } : { ttl: "never" };
+      const expiry = params.ttl === undefined && versions.length > 0 ? unchanged : {};
       checkTime();
       const start = now();
       try {
@@ -648,11 +657,9 @@ export class Bucket<T> extends Keys {
         return value;
       } catch (error) {
         if (!(error instanceof AnnulusError)) throw error;
-        const lacksExpires = knowsExpires && String(error.problem.parameter) in expiry;
-        if (lacksExpires) this.cluster.lacksExpires();
         if (error instanceof ConditionFailedError) conflict = { error, time: now() - start };
         else if (idempotent && error instanceof OutcomeUnknownError && now() < call.end) outcome = "unknown";
-        else if (!lacksExpires) throw error;
+        else throw error;
       }
       await wait(Math.random() * 10, call.signal);
     }
@@ -663,7 +670,7 @@ export class Bucket<T> extends Keys {
    * values that were written concurrently are merged first.
    */
   async touch(key: Key, options: TouchOptions): Promise<boolean> {
-    const call = this.cluster.begin(options, "ifMatch");
+    const call = this.cluster.begin(options, ...QUORUMS, "ttl", "ifMatch");
     const request = {
       params: { op: "touch", ...parameters(options), ttl: durationText(options.ttl) },
       headers: guards({ ifMatch: options.ifMatch }),
@@ -783,19 +790,35 @@ function chunks<K>(lines: Line<K>[]): Line<K>[][] {
   return batches;
 }
 
+/** The options of each operation besides `QUORUMS`. */
+const OPERATIONS = {
+  increment: ["ttl", "idempotencyKey"],
+  reset: ["idempotencyKey"],
+  add: [],
+  remove: [],
+  set: [],
+  unset: [],
+};
+
 /** What counters, sets and maps have in common. Concurrent changes merge. */
 abstract class Mergeable extends Keys {
   /** The JSON document of a key, or `undefined` if the key is unused. */
   protected async document(key: Key, options: GetOptions): Promise<string | undefined> {
+    const call = this.cluster.begin(options, ...QUORUMS, "stale");
     const params = { ...parameters(options), stale: options.stale || undefined };
-    const answer = await this.send("GET", key, this.cluster.beginTolerant(options, "stale"), { params });
+    const answer = await this.send("GET", key, call, { params });
     return answer.status === 404 ? undefined : toText(answer.body);
   }
 
-  protected async operate(op: string, key: Key, options: IncrementOptions, params: object = {}, element: Key = "") {
-    refuseConditions(options);
-    const body = elementBytes(element);
-    const call = this.cluster.beginTolerant(options, "idempotencyKey");
+  protected async operate(
+    op: keyof typeof OPERATIONS,
+    key: Key,
+    options: IncrementOptions,
+    params: Request["params"] = {},
+    element: Key = "",
+  ): Promise<Answer> {
+    const call = this.cluster.begin(options, ...QUORUMS, ...OPERATIONS[op]);
+    const body = toBytes(element, "an element or a value");
     let context: string | undefined;
     if (op === "remove" || op === "unset") {
       // A removal affects only what was seen. The coordinator may be behind, so a quorum is asked first.
@@ -811,9 +834,11 @@ abstract class Mergeable extends Keys {
   }
 }
 
-/** A `bigint`. It may also stand where a program expects `void`, which `increment` returned in version 0.1.0. */
-// biome-ignore lint/suspicious/noConfusingVoidType: `Promise<Count>` must fit where `Promise<void>` does.
-export type Count = bigint & void;
+/** The parameter `name` of an operation on a counter. */
+function amount(name: string, value: number | bigint): Request["params"] {
+  if (typeof value === "object") throw new TypeError(`${name} must be a number or a bigint. The options come after it`);
+  return { [name]: value };
+}
 
 /** What an increment has made of a counter. */
 export interface Total {
@@ -838,26 +863,28 @@ export class CounterBucket extends Mergeable {
    * client retries, and the increment counts once.
    *
    * With a `ttl`, the counter begins anew so long after its first increment. Later ones do not prolong this.
+   *
+   * While all owners of the key are away, the client reads the count afterwards. If that fails too, the result is
+   * `undefined`. Use `add` to handle that case.
    */
-  async increment(key: Key, by: number | bigint = 1, options: IncrementOptions = {}): Promise<Count> {
-    const answer = await this.operate("increment", key, options, { by });
+  async increment(key: Key, by: number | bigint = 1, options: IncrementOptions = {}): Promise<bigint> {
+    const answer = await this.operate("increment", key, options, amount("by", by));
     const count = answer.headers.get("annulus-count");
-    if (count !== null) return BigInt(count) as Count;
-    // Nodes of version 0.1.0 do not return the count. An error here would look as if nothing had been added.
-    return (await this.get(key).catch(() => undefined)) as Count;
+    if (count !== null) return BigInt(count);
+    // An error here would look as if nothing had been added.
+    return (await this.get(key).catch(() => undefined)) as bigint;
   }
 
   /** As `increment`, but also returns when the counter's window ends. */
   async add(key: Key, by: number | bigint = 1, options: IncrementOptions = {}): Promise<Total> {
-    checkNames(options, ["idempotencyKey"]);
-    const { headers } = await this.operate("increment", key, options, { by });
+    const { headers } = await this.operate("increment", key, options, amount("by", by));
     const [count, expires] = [headers.get("annulus-count"), headers.get("annulus-expires")];
     return { count: count === null ? undefined : BigInt(count), expires: expires ? new Date(expires) : undefined };
   }
 
   /** Gives the counter this value. Its window stays. Unlike an increment, it can be repeated. */
   async reset(key: Key, to: number | bigint = 0, options: WriteOptions & IdempotencyOptions = {}): Promise<void> {
-    await this.operate("reset", key, options, { to });
+    await this.operate("reset", key, options, amount("to", to));
   }
 
   /** As `Bucket.atomic`. */
@@ -924,12 +951,12 @@ export class MapBucket<V extends Key = string> extends Mergeable {
 
   /** Sets a field. If several clients set it at the same time, the latest value stays. */
   async set(key: Key, field: string, value: V, options: WriteOptions = {}): Promise<void> {
-    await this.operate("set", key, options, { field }, value);
+    await this.operate("set", key, options, { field: toBytes(field, "a field") }, value);
   }
 
   /** Removes a field, if it is there. If another client sets it at the same time, it stays. */
   async unset(key: Key, field: string, options: WriteOptions = {}): Promise<void> {
-    await this.operate("unset", key, options, { field });
+    await this.operate("unset", key, options, { field: toBytes(field, "a field") });
   }
 }
 
@@ -938,34 +965,18 @@ function parameters({ r, w, sloppy, durability, ttl }: ReadOptions & TtlOptions)
   return { r, w, sloppy, durability, ttl: ttl === undefined ? undefined : durationText(ttl) };
 }
 
-/**
- * The parameter that lets a value expire at this time, or never. Nodes of version 0.1.0 know only the time that is left,
- * and not `never`.
- */
-function expiryOf(expires: Date | undefined, knowsExpires: boolean): { expires?: string; ttl?: string } {
-  if (knowsExpires) return expires ? { expires: expires.toISOString() } : { ttl: "never" };
-  return expires ? { ttl: `${Math.max(1, expires.getTime() - Date.now())}ms` } : {};
-}
-
 /** The headers that say what a write may replace. */
 function guards(options: PutOptions): TextHeaders {
   const { context, ifMatch, ifAbsent } = asCondition(options);
   return { "annulus-context": context, "if-match": ifMatch, "if-none-match": ifAbsent ? "*" : undefined };
 }
 
-function contextOf(answer: Answer, { isWrite = false } = {}): string {
+function contextOf(answer: Answer): string {
   const context = answer.headers.get("annulus-context");
   if (context) return context;
   if (isStrongAnswer(answer.headers)) return String(revisionOf(answer) ?? ABSENT);
   // A web server may answer any request with a page. That must not count as a value, or as a confirmed write.
-  const isPage = answer.headers.get("content-type")?.startsWith("text/html");
-  if (isPage || (isWrite && answer.status !== 204)) {
-    throw new AnnulusError(
-      "the answer has no Annulus-Context, so it is not from a node, or a proxy has removed headers",
-    );
-  }
-  warn("an answer has no Annulus-Context, so its context is empty. Does a proxy remove headers?");
-  return "";
+  throw new AnnulusError("the answer has no Annulus-Context, so it is not from a node, or a proxy has removed headers");
 }
 
 /** `fetch` takes headers as binary strings, and nodes expect UTF-8. */

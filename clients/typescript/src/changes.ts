@@ -3,6 +3,7 @@
 import type { CallOptions, Cluster, Request } from "./cluster.js";
 import { TRANSIENT } from "./cluster.js";
 import { AnnulusError, failed, TokenTooOldError, UnauthenticatedError } from "./errors.js";
+import { toJson } from "./json.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 import { now, wait } from "./queue.js";
 import { ABSENT } from "./strong.js";
@@ -145,7 +146,8 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
   #wasAccepted = false;
 
   constructor(source: Source<T>, options: ChangesOptions) {
-    checkNames(options, ["since", "consumer", "prefix", "part", "values", "timeout", "signal"], []);
+    checkNames(options, ["since", "consumer", "prefix", "part", "values", "timeout", "signal"]);
+    toBytes(options.prefix ?? "", "the prefix");
     if (options.timeout !== undefined) milliseconds(options.timeout);
     if (options.consumer !== undefined) checkName("consumer", options.consumer);
     this.#source = source;
@@ -347,7 +349,7 @@ export class Changes<T> implements AsyncIterableIterator<Change<T>> {
       path: `/v1/consumers/${consumer}`,
       isWrite: true,
       isIdempotent: true,
-      body: toBytes(JSON.stringify({ bucket, ...members })),
+      body: toBytes(toJson({ bucket, ...members })),
     };
     await cluster.send(request, cluster.begin({}));
     this.#wasAccepted = true;

@@ -25,9 +25,11 @@ import {
   overviewOf,
   sizesOf,
 } from "./inspect.js";
+import { toJson } from "./json.js";
 import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
-import { type Duration, warnOfNames } from "./options.js";
+import { checkNames, type Duration } from "./options.js";
+import type { Call } from "./queue.js";
 import type { Trace } from "./tracing.js";
 import { type Key, type Merge, textOrBytes, toBytes, toText } from "./values.js";
 
@@ -90,8 +92,11 @@ type StoredRegion = Pick<Region, "region" | "nodes" | "state"> & {
   away_since: string | null;
   behind_seconds: number;
   behind_bytes: number;
-  round_trip_ms?: number | null;
+  round_trip_ms: number | null;
 };
+
+/** JavaScript would ignore an argument that is not declared, and with it the options of a program. */
+type NoOptions = Record<string, never>;
 
 /** What a client and a session have in common: access to buckets. */
 abstract class Buckets {
@@ -102,23 +107,26 @@ abstract class Buckets {
 
   /** A bucket of values of type `T`. `merge(a, b)` makes one value of two that were written concurrently. */
   bucket<T = unknown>(name: string, options: { merge?: Merge<T> } = {}): Bucket<T> {
-    warnOfNames(options, ["merge"], []);
+    checkNames(options, ["merge"]);
     const { merge } = options;
     return new Bucket<T>(name, this.cluster, this.state, merge);
   }
 
   /** A bucket of counters. */
-  counters(name: string): CounterBucket {
+  counters(name: string, options: NoOptions = {}): CounterBucket {
+    checkNames(options, []);
     return new CounterBucket(name, this.cluster, this.state);
   }
 
   /** A bucket of sets. */
-  sets<E extends Key = string>(name: string): SetBucket<E> {
+  sets<E extends Key = string>(name: string, options: NoOptions = {}): SetBucket<E> {
+    checkNames(options, []);
     return new SetBucket<E>(name, this.cluster, this.state);
   }
 
   /** A bucket of maps. */
-  maps<V extends Key = string>(name: string): MapBucket<V> {
+  maps<V extends Key = string>(name: string, options: NoOptions = {}): MapBucket<V> {
+    checkNames(options, []);
     return new MapBucket<V>(name, this.cluster, this.state);
   }
 }
@@ -131,11 +139,8 @@ export class Client extends Buckets {
   readonly links: Links;
 
   constructor(urls: string | readonly string[], options: ClientOptions = {}) {
-    warnOfNames(
-      options,
-      ["timeout", "discover", "connections", "fetch", "log", "trace"],
-      ["token", "tokenFile", "ca", "cert", "key"],
-    );
+    const credentials = ["token", "tokenFile", "ca", "cert", "key"];
+    checkNames(options, ["timeout", "discover", "connections", "fetch", "log", "trace", ...credentials]);
     const { timeout = 10_000, discover = !isBrowser(), connections = isBrowser() ? 6 : 64, fetch, log } = options;
     const settings = { timeout, discover, connections, fetch, log, trace: options.trace };
     super(new Cluster(urls, settings, new Credentials(options, fetch)));
@@ -144,7 +149,8 @@ export class Client extends Buckets {
   }
 
   /** Begins a session, or continues the one with this token. */
-  session(token = "new"): Session {
+  session(token = "new", options: NoOptions = {}): Session {
+    checkNames(options, []);
     return new Session(this.cluster, new SessionState(token));
   }
 
@@ -181,9 +187,10 @@ export class Client extends Buckets {
 
   /** Returns the load of the last hour, of one `node` or of all. Needs the right to monitor. */
   async history(options: CallOptions & { node?: string } = {}): Promise<History> {
+    const call = this.cluster.begin(options, "node");
     const query = options.node === undefined ? "" : `?node=${encodeURIComponent(options.node)}`;
     const request = { operation: "history", method: "GET", path: `/v1/history${query}` };
-    return historyOf((await this.cluster.send(request, this.cluster.begin(options, "node"))).body);
+    return historyOf((await this.cluster.send(request, call)).body);
   }
 
   /** Returns what the node that answers has seen happen, the latest first. Needs the right to monitor. */
@@ -223,7 +230,7 @@ export class Client extends Buckets {
    * Returns the ID of the change of the ring. The copies move in the background.
    */
   async pin(regions: readonly string[], options: CallOptions = {}): Promise<string> {
-    return this.#changeRing("pin the ring", { pin: regions }, options);
+    return this.#changeRing("pin the ring", { pin: regions }, this.cluster.begin(options));
   }
 
   /**
@@ -232,8 +239,9 @@ export class Client extends Buckets {
    *
    * Returns the ID of the change of the ring.
    */
-  async acceptLoss({ recover, ...options }: CallOptions & { recover?: boolean } = {}): Promise<string> {
-    return this.#changeRing("accept loss", { accept_loss: true, recover }, options);
+  async acceptLoss(options: CallOptions & { recover?: boolean } = {}): Promise<string> {
+    const call = this.cluster.begin(options, "recover");
+    return this.#changeRing("accept loss", { accept_loss: true, recover: options.recover }, call);
   }
 
   /** Returns the state of strong buckets, as one node sees it. `undefined` if the cluster has never had one. */
@@ -244,10 +252,10 @@ export class Client extends Buckets {
     return { ...members, catchingUp, withoutLeader };
   }
 
-  async #changeRing(operation: string, change: object, options: CallOptions): Promise<string> {
-    const body = toBytes(JSON.stringify(change));
+  async #changeRing(operation: string, change: object, call: Call): Promise<string> {
+    const body = toBytes(toJson(change));
     const request = { operation, method: "POST", path: "/v1/cluster/changes", isWrite: true, body, attemptShare: 1 };
-    return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body)).id;
+    return JSON.parse(toText((await this.cluster.send(request, call)).body)).id;
   }
 
   /** Deletes a consumer of changes with its position, if it exists. The nodes no longer keep changes for it. */
@@ -264,7 +272,7 @@ export class Client extends Buckets {
 
   async #read(what: string, path: string, options: CallOptions) {
     const request = { operation: `list ${what}`, method: "GET", path };
-    return JSON.parse(toText((await this.cluster.send(request, this.cluster.beginTolerant(options))).body));
+    return JSON.parse(toText((await this.cluster.send(request, this.cluster.begin(options))).body));
   }
 }
 

@@ -4,13 +4,13 @@ import { responds } from "./connect.js";
 import { type Credentials, isPrivate } from "./credentials.js";
 import { AnnulusError, type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
 import { Nodes, type Target } from "./nodes.js";
-import { checkNames, type Duration, milliseconds, warnOfNames } from "./options.js";
+import { CALL_OPTIONS, checkNames, type Duration, milliseconds } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
 import { Consistencies, isStrongAnswer, notStrong } from "./strong.js";
 import { failedHandshake } from "./tls.js";
 import { requestIdOf, stepsOf, type Timing, type Trace, traceHeaders } from "./tracing.js";
 import { Updates } from "./updates.js";
-import { type Key, percentEncode, toText } from "./values.js";
+import { type Key, percentEncode, toBytes, toText } from "./values.js";
 
 export interface Request {
   /** What the request does, for error messages. */
@@ -127,8 +127,6 @@ export class Cluster {
   #learnAt = now();
   #hasWarned = false;
   #connectsDirectly = true;
-  /** Until when not to use the parameter `expires`, because a node did not know it. Those of version 0.1.0 do not. */
-  #lacksExpiresUntil = 0;
 
   constructor(
     urls: string | readonly string[],
@@ -141,28 +139,9 @@ export class Cluster {
     this.#timeout = milliseconds(settings.timeout);
   }
 
-  get knowsExpires(): boolean {
-    return now() >= this.#lacksExpiresUntil;
-  }
-
-  /** The nodes may be upgraded later. */
-  lacksExpires(): void {
-    this.#lacksExpiresUntil = now() + 60_000;
-  }
-
-  /** `names` are the options of this call besides the common ones. */
+  /** `names` are the options of this call besides those of `CallOptions`. */
   begin(options: CallOptions, ...names: string[]): Call {
-    checkNames(options, names);
-    return this.#begin(options);
-  }
-
-  /** As `begin`, for the calls that a released version accepted with any options. Unknown ones cause a warning. */
-  beginTolerant(options: CallOptions, ...names: string[]): Call {
-    warnOfNames(options, names);
-    return this.#begin(options);
-  }
-
-  #begin(options: CallOptions): Call {
+    checkNames(options, [...names, ...CALL_OPTIONS]);
     const { signal, explain } = options;
     if (explain !== undefined && typeof explain !== "function") {
       throw new TypeError('the option "explain" must be a function, such as console.log. It gets the steps');
@@ -342,7 +321,9 @@ export class Cluster {
     }
     const query = Object.entries(params)
       .filter(([, value]) => value !== undefined)
-      .map(([name, value]) => `${name}=${percentEncode(value instanceof Uint8Array ? value : String(value))}`)
+      .map(
+        ([name, value]) => `${name}=${percentEncode(toBytes(typeof value === "object" ? value : String(value), name))}`,
+      )
       .join("&");
     const timeout = AbortSignal.timeout(Math.min(Math.ceil(limit), LONGEST_TIMER));
     const authorization = this.credentials.authorization();

@@ -39,7 +39,7 @@ export class RateLimitStore {
   #window: number | string | undefined;
 
   constructor(connection: Connection, options: RateLimitStoreOptions = {}) {
-    checkNames(options, ["bucket", "prefix"], []);
+    checkNames(options, ["bucket", "prefix"]);
     const { bucket = "express-rate-limit", prefix = "" } = options;
     const client = clientOf(connection);
     this.prefix = prefix;

@@ -1,6 +1,7 @@
 /** A store for express-session. A session that was destroyed does not return. */
 
 import { Checked, type Connection, clientOf, hasStrongValues, type Need, Values } from "./adapters.js";
+import { fromJson, toJson } from "./json.js";
 import { checkNames, type Duration, milliseconds } from "./options.js";
 
 export { type Connection, SetupError } from "./adapters.js";
@@ -54,7 +55,7 @@ export function sessionStore<S extends BaseStore>(
   if (typeof session?.Store !== "function") {
     throw new TypeError("the first argument must be the module express-session: sessionStore(session, url)");
   }
-  checkNames(options, ["bucket", "prefix", "ttl"], []);
+  checkNames(options, ["bucket", "prefix", "ttl"]);
   const { bucket = "express-session", prefix = "", ttl = "1d" } = options;
   const usualTtl = milliseconds(ttl);
   if (usualTtl === 0) throw new TypeError('the option "ttl" must not be 0: no session would be stored');
@@ -72,14 +73,13 @@ export function sessionStore<S extends BaseStore>(
   }
 
   function parse(id: string, text: unknown): StoredSession {
-    const data = JSON.parse(text as string);
+    const data = fromJson(text as string) as StoredSession;
     stored.set(data, { id, expires: expiryOf(data) });
     return data;
   }
 
   async function save(id: string, data: StoredSession): Promise<void> {
-    // As text, because express-session expects the rules of `JSON.stringify` and `JSON.parse`.
-    const item = { key: id, value: JSON.stringify(data), ttl: ttlOf(data) };
+    const item = { key: id, value: toJson(data), ttl: ttlOf(data) };
     if (stored.get(data)?.id === id) return values.replace(item);
     await values.set(item);
     stored.set(data, { id, expires: Number.NaN });

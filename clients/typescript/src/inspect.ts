@@ -75,7 +75,7 @@ export interface Overview {
   node: string;
   cluster: string;
   epoch: number;
-  /** Missing if the node knows no ring yet, or runs an earlier version. */
+  /** Missing if the node knows no ring yet. */
   availability?: Availability;
   /** The most urgent first. Empty if all is well. */
   attention: Attention[];
@@ -178,7 +178,7 @@ export interface NodeOverview extends Node {
   inRing: boolean;
   /** For how long the answering node has not heard it. */
   silentSeconds: number;
-  /** Missing if it has not answered in time, or runs a version without reports. */
+  /** Missing if it has not answered in time. */
   report?: NodeReport;
 }
 
@@ -203,9 +203,8 @@ export interface NodeReport {
 }
 
 export function explanationOf(body: Uint8Array): Explanation {
-  const { key, owners, ...members } = parse(body);
-  const copies = owners.map((owner: Partial<OwnerCopy>) => ({ versionsOmitted: 0, ...owner }));
-  return { ...members, key: textOrBytes(key), owners: copies };
+  const { key, ...members } = parse(body);
+  return { ...members, key: textOrBytes(key) };
 }
 
 export function overviewOf(body: Uint8Array): Overview {

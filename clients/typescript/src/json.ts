@@ -1,30 +1,33 @@
-/** JSON that loses nothing silently: what it cannot express is refused or causes a warning. Large integers stay exact. */
+/** JSON that loses nothing silently: what it cannot express is refused. Large integers stay exact. */
 
+import { kindOf } from "./options.js";
 import { warn } from "./warnings.js";
 
 /**
- * Returns the value as JSON. A member that JSON cannot express is stored as by `JSON.stringify`, with a warning. It is a
- * `TypeError` if nothing would be left of the value, or if it has a `Map`, a `Set` or a number that is not finite.
+ * Returns the value as JSON, or throws a `TypeError` that names the member which JSON would drop or garble. As in
+ * `JSON.stringify`, an object may choose its form with `toJSON`, and a member that is `undefined` is left out.
  */
 export function toJson(value: unknown): string {
   return new Writer().write(value) as string;
 }
+
+/** What to do about text that is not valid Unicode. */
+export const HALF_CHARACTER = "It has half of a character, which toWellFormed() replaces";
 
 class Writer {
   /** Where the current member is, for messages. */
   readonly #path: (string | number)[] = [];
   readonly #parents = new Set<object>();
 
-  /** Returns `undefined` for a member that is left out, as by `JSON.stringify`. */
+  /** Returns `undefined` for a member that is left out. */
   write(original: unknown): string | undefined {
     const value = this.#convert(original);
-    if (typeof value === "string") return JSON.stringify(value);
+    if (typeof value === "string") return this.#text(value);
     if (typeof value === "number" && !Number.isFinite(value)) this.#refuse(String(value));
     if (value === undefined && typeof this.#path.at(-1) === "string") return undefined;
-    if (value === undefined || typeof value === "function" || typeof value === "symbol") {
-      this.#lose(value === undefined ? "undefined" : `a ${typeof value}`, undefined);
-      return undefined;
-    }
+    if (value === undefined)
+      this.#refuse("undefined", this.#path.length ? "Use null" : "To remove a key, use delete()");
+    if (typeof value === "function" || typeof value === "symbol") this.#refuse(`a ${typeof value}`);
     if (typeof value !== "object" || value === null) return String(value);
     this.#check(value);
     if (this.#parents.has(value)) this.#refuse("an object that contains itself");
@@ -34,69 +37,66 @@ class Writer {
     return json;
   }
 
-  /** Objects may say how they look in JSON, as dates do. */
+  /** Objects may say how they look in JSON, as dates do. A `Buffer` may not: it would return as a list of numbers. */
   #convert(value: unknown): unknown {
-    if (value instanceof Date && Number.isNaN(value.getTime())) this.#lose("an invalid date", undefined);
+    if (ArrayBuffer.isView(value)) return value;
+    if (value instanceof Date && Number.isNaN(value.getTime())) this.#refuse("an invalid date");
     const { toJSON } = (value ?? {}) as { toJSON?: unknown };
     if (typeof toJSON === "function") return toJSON.call(value, String(this.#path.at(-1) ?? ""));
     const isBoxed = value instanceof Number || value instanceof String || value instanceof Boolean;
     return isBoxed ? value.valueOf() : value;
   }
 
+  /** JSON can escape half of a character, but many readers replace or refuse it. */
+  #text(text: string): string {
+    if (!text.isWellFormed()) this.#refuse("text that is not valid Unicode", HALF_CHARACTER);
+    return JSON.stringify(text);
+  }
+
   #array(items: unknown[]): string {
     // Not `map`, which skips missing items.
-    return `[${Array.from(items, (item, index) => this.#member(index, item) ?? "null").join(",")}]`;
+    const json = Array.from(items, (item, index) => this.#member(index, item));
+    if (Object.keys(items).length > items.length) this.#refuse("an array with named members");
+    return `[${json.join(",")}]`;
   }
 
   #object(value: object): string {
-    const members: string[] = [];
-    for (const [name, member] of Object.entries(value)) {
-      const json = this.#member(name, member);
-      if (json !== undefined) members.push(`${JSON.stringify(name)}:${json}`);
-    }
-    return `{${members.join(",")}}`;
+    const members = Object.entries(value).map(([name, member]) => this.#member(name, member));
+    return `{${members.filter((json) => json !== undefined).join(",")}}`;
   }
 
+  /** The member of an object begins with its name. */
   #member(name: string | number, member: unknown): string | undefined {
     this.#path.push(name);
-    const json = this.write(member);
+    let json = this.write(member);
+    if (json !== undefined && typeof name === "string") json = `${this.#text(name)}:${json}`;
     this.#path.pop();
     return json;
   }
 
   /** Finds objects that are more than their members. `JSON.stringify` makes `{}` of most of them. */
   #check(value: object): void {
-    const kind = Object.prototype.toString.call(value).slice(8, -1);
-    if (typeof (value as { then?: unknown }).then === "function") {
-      this.#lose("a promise", value, 'Is an "await" missing?');
-    } else if (ArrayBuffer.isView(value) || /^(Shared)?ArrayBuffer$/.test(kind)) {
-      const advice = "Store them under a key of their own, or as text";
-      this.#lose(
-        `bytes (${kind})`,
-        value,
-        this.#path.length > 0 ? advice : "Store a Uint8Array, which is what get() returns",
-      );
-    } else if (["Map", "Set"].includes(kind)) {
-      this.#refuse(`a ${value.constructor.name}`);
-    } else if (value instanceof Error || kind === "Error") {
-      this.#lose(`a ${value.constructor.name}`, value);
-    } else if (!["Object", "Array"].includes(kind) && Object.keys(value).length === 0) {
-      this.#lose(`a ${kind}`, value);
+    const kind = kindOf(value);
+    if (typeof (value as { then?: unknown }).then === "function") this.#refuse("a promise", 'Is an "await" missing?');
+    if (ArrayBuffer.isView(value) || /^(Shared)?ArrayBuffer$/.test(kind)) {
+      const advice = this.#path.length
+        ? "Store them under a key of their own, or as text"
+        : "Store a Uint8Array, which is what get() returns";
+      this.#refuse(`bytes (${kind})`, advice);
+    }
+    const parent = Object.getPrototypeOf(value);
+    const isPlain = kind === "Array" || (kind === "Object" && (!parent || !Object.getPrototypeOf(parent)));
+    const hidesAll = !isPlain && Object.keys(value).length === 0;
+    if (hidesAll || ["Map", "Set", "Error"].includes(kind) || value instanceof Error) {
+      this.#refuse(`a ${value.constructor?.name || kind}`);
+    }
+    if (Object.getOwnPropertySymbols(value).some((name) => Object.prototype.propertyIsEnumerable.call(value, name))) {
+      this.#refuse("a member whose name is a symbol");
     }
   }
 
-  /** JSON keeps only the own members of `rest`. */
-  #lose(what: string, rest: object | undefined, advice = "Convert it first"): void {
-    if (this.#path.length === 0 && Object.keys(rest ?? {}).length === 0) this.#refuse(what, advice);
-    // Without the numbers, an array causes one warning.
-    const where = this.#where().replace(/\[\d+\]/g, "[…]");
-    warn(`JSON cannot express ${what}${where}, so get() will not return it as it was. ${advice}`);
-  }
-
   #refuse(what: string, advice = "Convert it first"): never {
-    const where = this.#where();
-    const help = what === "undefined" && !where ? "To remove a key, use delete()" : advice;
-    throw new TypeError(`JSON cannot express ${what}${where}, so nothing was written. ${help}`);
+    throw new TypeError(`JSON cannot express ${what}${this.#where()}, so nothing was written. ${advice}`);
   }
 
   #where(): string {

@@ -36,7 +36,7 @@ export class KeyvStore {
   readonly #logged = new Set<string>();
 
   constructor(connection: Connection, options: KeyvStoreOptions = {}) {
-    checkNames(options, ["bucket"], []);
+    checkNames(options, ["bucket"]);
     this.#bucket = new Checked(clientOf(connection).bucket(options.bucket ?? "keyv"), NEED);
   }
 

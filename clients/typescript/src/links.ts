@@ -3,7 +3,8 @@
 import { unreached } from "./accounts.js";
 import { checkName } from "./changes.js";
 import type { CallOptions, Cluster, Request } from "./cluster.js";
-import { checkNames } from "./options.js";
+import { toJson } from "./json.js";
+import { CALL_OPTIONS, checkNames } from "./options.js";
 import { certificates, type Pem } from "./pem.js";
 import { type Key, textOrBytes, toBytes, toText } from "./values.js";
 import { warn } from "./warnings.js";
@@ -87,8 +88,8 @@ export interface Link {
   applied: number;
   /** How many of them met a concurrent write. */
   concurrent: number;
-  /** Whether the link has stopped because the bucket differs from its source. Earlier nodes do not say. */
-  differs?: boolean | undefined;
+  /** Whether the link has stopped because the bucket differs from its source. */
+  differs: boolean;
   /** The verification, repair or drain that was asked for, until it has ended. */
   checking?: "verify" | "keep-source" | "keep-both" | "drain" | undefined;
   /** Why that gets no further. */
@@ -96,13 +97,13 @@ export interface Link {
   /** The result of the latest verification or repair that has ended. */
   verified?: Verification | undefined;
   /** Whether the link copies accounts. */
-  accounts?: boolean;
+  accounts: boolean;
   /** Whether it adds imported counters of unknown origin to what other clusters have counted. */
-  trustImports?: boolean;
+  trustImports: boolean;
   /** How many buckets a link for all buckets follows. `undefined` for other links. */
   buckets?: number | undefined;
   /** The buckets whose keys a link for all buckets does not copy, because they are strong on either side. */
-  leftOut?: string[];
+  leftOut: string[];
 }
 
 /** A link in JSON. */
@@ -115,7 +116,7 @@ type StoredLink = Pick<Link, "bucket" | "from" | "standby" | "state" | "received
   node: string | null;
   source_cluster: string | null;
   current_at: string | null;
-  differs?: boolean;
+  differs: boolean;
   checking?: Link["checking"];
   waits_for?: string;
   accounts?: boolean;
@@ -160,7 +161,7 @@ export class Links {
    */
   async put(name: string, settings: LinkSettings, options: CallOptions = {}): Promise<Link> {
     const names = ["bucket", "from", "sourceBucket", "standby", "accounts", "trustImports", "token", "ca"] as const;
-    checkNames(settings, names, REPORTED);
+    checkNames(settings, [...names, ...REPORTED]);
     const { bucket, from, sourceBucket, standby, accounts, trustImports, token, ca } = settings;
     const document = {
       from: typeof from === "string" ? from.split(",").map((url) => url.trim()) : from,
@@ -175,7 +176,7 @@ export class Links {
     };
     const headers = new Headers({ "content-type": "application/json" });
     // Not idempotent: a second attempt could undo a promotion.
-    const request = { ...about(name, "put", "PUT"), headers, body: toBytes(JSON.stringify(document)) };
+    const request = { ...about(name, "put", "PUT"), headers, body: toBytes(toJson(document)) };
     return linkOf(await this.#json(request, options));
   }
 
@@ -211,7 +212,8 @@ export class Links {
 
   /** Starts to repair a link that `differs`. Does not wait for the end, like `verify`. */
   async repair(name: string, options: RepairOptions): Promise<Link> {
-    const { keep, ...others } = options ?? {};
+    checkNames(options, ["keep", ...CALL_OPTIONS]);
+    const { keep, ...others } = options;
     if (keep !== "source" && keep !== "both") {
       throw new TypeError('the option "keep" must be "source" or "both". Nothing was changed');
     }

@@ -66,7 +66,7 @@ export class Lock implements AsyncDisposable {
 
   /** Use `Bucket.lock`. */
   static async acquire(place: Place, options: LockOptions): Promise<Lock> {
-    checkNames(options, ["ttl", "timeout", "signal"], []);
+    checkNames(options, ["ttl", "timeout", "signal"]);
     const { ttl, timeout = Number.POSITIVE_INFINITY, signal } = options;
     const lock = new Lock(place, milliseconds(ttl));
     if (lock.#ttl === 0) throw new TypeError("the ttl of a lock must be more than 0");

@@ -1,7 +1,5 @@
 /** Durations, and the names of options. */
 
-import { warn } from "./warnings.js";
-
 /** Milliseconds, or text such as `"90s"`, `"1h"` or `"1h 30m"`. */
 export type Duration = number | string;
 
@@ -24,49 +22,54 @@ export function durationText(duration: Duration): string {
   return typeof duration === "number" ? `${Math.ceil(milliseconds(duration))}ms` : duration;
 }
 
-/** The options of all requests. Where one of them has no meaning, the nodes or the types refuse it. */
-const COMMON = ["timeout", "signal", "explain", "r", "w", "sloppy", "durability", "ttl"];
+/** The options that every call takes. */
+export const CALL_OPTIONS = ["timeout", "signal", "explain"];
 
-/** The names that the Python client and the command line have for the option `ca`. */
-const OTHER_NAMES_OF_CA = ["verify", "authority"];
+/** The names that HTTP, the Python client and the command line have for an option, as `simplified` returns them. */
+const SYNONYMS = new Map([
+  ["ifnonematch", "ifAbsent"],
+  ["verify", "ca"],
+  ["authority", "ca"],
+]);
+
+const CONDITIONS = ["ifMatch", "ifAbsent"];
+
+/** The built-in type of a value, such as `Map`, also if it is from another realm, as in tests with Jest. */
+export function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice(8, -1);
+}
+
+/** Refuses what has no members to read, such as a number or a `Map`. A call would ignore it. */
+export function checkObject(value: object, what: string): void {
+  const kind = kindOf(value);
+  if (kind !== "Object" && kind !== "Module") throw new TypeError(`${what} must be an object, not ${kind}`);
+}
 
 /** Refuses options that do not exist, so that a typing mistake does not change what a call does. */
-export function checkNames(options: object, own: readonly string[], common: readonly string[] = COMMON): void {
-  const [complaint] = complaints(options, [...own, ...common]);
-  if (complaint) throw new TypeError(complaint);
+export function checkNames(options: object, known: readonly string[]): void {
+  checkObject(options, "the options");
+  for (const name in options) {
+    if (!known.includes(name)) throw new TypeError(`there is no option "${name}" here. ${adviceFor(name, known)}`);
+  }
 }
 
-/** As `checkNames`, for calls that released programs make with any options. */
-export function warnOfNames(options: object, own: readonly string[], common: readonly string[] = COMMON): void {
-  // A client that ignored these would trust other authorities than the given one.
-  if (common.includes("ca") && OTHER_NAMES_OF_CA.some((name) => name in options)) checkNames(options, own, common);
-  for (const complaint of complaints(options, [...own, ...common])) warn(`${complaint} The option is ignored`);
+function adviceFor(name: string, known: readonly string[]): string {
+  const meant = SYNONYMS.get(simplified(name)) ?? name;
+  const [nearest] = known.toSorted((a, b) => distance(meant, a) - distance(meant, b));
+  if (nearest === undefined) return "This call has none";
+  if (distance(meant, nearest) <= meant.length / 2.5) return `Did you mean "${nearest}"?`;
+  if (CONDITIONS.includes(meant) && !known.includes("ifMatch")) return "For a condition, use put or delete";
+  return `The options are ${known.toSorted().join(", ")}`;
 }
 
-function complaints(options: object, known: string[]): string[] {
-  return Object.keys(options)
-    .filter((name) => !known.includes(name))
-    .map((name) => {
-      const meant = known.includes("ca") && OTHER_NAMES_OF_CA.includes(name) ? "ca" : name;
-      const [nearest] = known.sort((a, b) => distance(meant, a) - distance(meant, b));
-      return `there is no option "${name}" here. Did you mean "${nearest}"?`;
-    });
-}
-
-/** For writes that cannot have a condition. If they ignored it, they would replace what it should protect. */
-export function refuseConditions(options: object): void {
-  const { ifMatch, ifAbsent } = options as { ifMatch?: string; ifAbsent?: boolean };
-  if (ifMatch === undefined && !ifAbsent) return;
-  const name = ifAbsent ? "ifAbsent" : "ifMatch";
-  throw new TypeError(`there is no option "${name}" here, so nothing was written. For a condition, use put or delete`);
-}
+const simplified = (name: string) => name.toLowerCase().replace(/[_-]/g, "");
 
 /** How many letters must be added, removed or replaced to make one word of the other. */
 function distance(from: string, to: string): number {
-  let row = Array.from({ length: to.length + 1 }, (_, index) => index);
-  for (const [i, letter] of [...from.toLowerCase()].entries()) {
+  let row = Array.from({ length: simplified(to).length + 1 }, (_, index) => index);
+  for (const [i, letter] of [...simplified(from)].entries()) {
     const next = [i + 1];
-    for (const [j, other] of [...to.toLowerCase()].entries()) {
+    for (const [j, other] of [...simplified(to)].entries()) {
       const replaced = (row[j] as number) + (letter === other ? 0 : 1);
       next.push(Math.min(replaced, (row[j + 1] as number) + 1, (next[j] as number) + 1));
     }

@@ -7,6 +7,7 @@ import { once } from "node:events";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { Client } from "./client.js";
+import { checkNames } from "./options.js";
 
 /** A node that runs until `stop`, or until the program ends. */
 export interface TestNode {
@@ -20,7 +21,9 @@ export interface TestNode {
  * Runs `annulus dev` on a free port. The program is the first of these: `program`, the environment variable
  * `ANNULUS_BIN`, `annulus` on the `PATH`.
  */
-export async function startNode({ program = process.env.ANNULUS_BIN || "annulus" } = {}): Promise<TestNode> {
+export async function startNode(options: { program?: string | undefined } = {}): Promise<TestNode> {
+  checkNames(options, ["program"]);
+  const { program = process.env.ANNULUS_BIN || "annulus" } = options;
   const node = spawn(program, ["dev", "--http", "127.0.0.1:0"], { stdio: ["ignore", "pipe", "pipe"] });
   let log = "";
   node.stderr.on("data", (text) => {

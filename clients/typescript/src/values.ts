@@ -2,8 +2,8 @@
 
 import type { Answer } from "./cluster.js";
 import { SiblingsError } from "./errors.js";
-import { fromJson, toJson } from "./json.js";
-import { warn } from "./warnings.js";
+import { fromJson, HALF_CHARACTER, toJson } from "./json.js";
+import { kindOf } from "./options.js";
 
 /** A key: text, which is stored as UTF-8, or any bytes. */
 export type Key = string | Uint8Array;
@@ -128,13 +128,13 @@ export function decodeVersions<T>({ status, headers, body }: Answer): Version<T>
 /** Returns the bytes to store and their content type. They are a copy: the caller may change the value meanwhile. */
 export function encode(value: unknown): [body: Uint8Array, contentType: string] {
   if (isBytes(value)) return [new Uint8Array(value), "application/octet-stream"];
-  if (typeof value === "string") return [toBytes(value), "text/plain; charset=utf-8"];
+  if (typeof value === "string") return [toBytes(value, "the value"), "text/plain; charset=utf-8"];
   return [toBytes(toJson(value)), "application/json"];
 }
 
-/** Whether this is a `Uint8Array`, such as a `Buffer`, also one from another realm, as in tests with Jest. */
+/** Whether this is a `Uint8Array`, such as a `Buffer`. */
 function isBytes(value: unknown): value is Uint8Array {
-  return Object.prototype.toString.call(value) === "[object Uint8Array]";
+  return kindOf(value) === "Uint8Array";
 }
 
 /** The reverse of `encode`. Other programs may store values that do not match their type: they stay bytes. */
@@ -148,23 +148,15 @@ export function decode(body: Uint8Array, contentType: string): unknown {
   return body;
 }
 
-/** Returns text as UTF-8, and bytes as they are. */
-export function toBytes(text: Key): Uint8Array {
+/** Returns text as UTF-8, and bytes as they are. `what` names the argument in errors. */
+export function toBytes(text: Key, what = "a key"): Uint8Array {
   if (typeof text !== "string") {
-    if (ArrayBuffer.isView(text)) return text;
-    throw new TypeError(`${text} is neither a string nor a Uint8Array. Nothing was written`);
+    if (isBytes(text)) return text;
+    throw new TypeError(`${what} must be a string or a Uint8Array, not ${kindOf(text)}. Nothing was written`);
   }
   if (!text.isWellFormed())
-    warn("a key or a text is not valid Unicode: it has half of a character, which becomes U+FFFD");
+    throw new TypeError(`${what} is not valid Unicode, so nothing was written. ${HALF_CHARACTER}`);
   return new TextEncoder().encode(text);
-}
-
-/** An element of a set, or the value of a field. Programs without type checks may pass more than a `Key`. */
-export function elementBytes(element: unknown): Uint8Array {
-  const isBuffer = element instanceof ArrayBuffer;
-  if (!isBuffer && !["number", "bigint", "boolean"].includes(typeof element)) return toBytes(element as Key);
-  warn("sets and maps store text, so get() returns an element as a string. Pass a string or a Uint8Array");
-  return isBuffer ? new Uint8Array(element) : toBytes(String(element));
 }
 
 /** Throws a `TypeError` if the bytes are not UTF-8. */
@@ -173,9 +165,7 @@ export function toText(bytes: Uint8Array): string {
 }
 
 export function toBase64(key: Key): string {
-  // Plain JavaScript may pass another view of bytes, which lacks the method.
-  const { buffer, byteOffset, byteLength } = toBytes(key);
-  return new Uint8Array(buffer, byteOffset, byteLength).toBase64();
+  return toBytes(key).toBase64();
 }
 
 /** A binary string, as HTTP headers need it: each character stands for one byte. */

@@ -1,4 +1,4 @@
-/** Warns about calls that work, but may not do what their author wants. */
+/** Warns of what needs attention, although the call has worked. */
 
 /** Messages may contain names from a program's data, so their number is limited. */
 const MAX_WARNINGS = 100;

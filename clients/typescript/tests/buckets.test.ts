@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { BatchError, Client, ConditionFailedError, type Merge, OutcomeUnknownError, SiblingsError } from "annulus";
-import { broken, Clock, clientOf, failure, type Handler, warningsOf } from "./fake.js";
+import { BatchError, ConditionFailedError, type Merge, OutcomeUnknownError, SiblingsError } from "annulus";
+import { broken, Clock, clientOf, failure, type Handler } from "./fake.js";
 
 const bucketOf = (...handlers: Handler[]) => clientOf(...handlers).bucket<unknown>("b");
 const numbersOf = (...handlers: Handler[]) => clientOf(...handlers).bucket<number>("b");
@@ -207,72 +207,17 @@ test("update sends the time when the value expires", async () => {
   const { searchParams } = new URL(seen[1]?.url ?? "");
   assert.deepEqual([searchParams.get("expires"), searchParams.get("ttl")], [null, "1500ms"]);
   const lasting: Handler = () => new Response("1", { headers: { "annulus-context": "c" } });
-  const refusing: Handler = () => Response.json({ title: "invalid", parameter: "ttl" }, { status: 400 });
   await bucketOf(lasting, accepting(seen)).update("k", () => 2);
-  await bucketOf(lasting, refusing, lasting, accepting(seen)).update("k", () => 2);
-  const lifetimes = seen.slice(2).map((request) => new URL(request.url).searchParams.get("ttl"));
-  assert.deepEqual(lifetimes, ["never", null], "nodes of version 0.1.0 do not know `never`");
+  assert.equal(new URL(seen[2]?.url ?? "").searchParams.get("ttl"), "never");
 });
 
-const typo = <T>(options: T) => options as object;
-
-test("unknown options cause a warning with the nearest name", async (t) => {
-  const warnings = warningsOf(t);
-  await bucketOf(accepting()).put("k", 1, typo({ tll: "1h" }));
-  assert.equal(await bucketOf(stored(1)).get("k", typo({ time_out: 1 })), 1);
-  clientOf().bucket("b", typo({ mrege: 1 }));
-  new Client("a", typo({ timout: 1 }));
-  const names = warnings.map((warning) => warning.match(/no option "(\w+)" here\. Did you mean "(\w+)"\?/)?.slice(1));
-  assert.deepEqual(names.flat(), ["tll", "ttl", "time_out", "timeout", "mrege", "merge", "timout", "timeout"]);
-});
-
-test("calls that never ignored unknown options refuse them", async () => {
-  assert.throws(() => bucketOf().changes(typo({ snice: "now" })), /"since"/);
-  await assert.rejects(bucketOf().touch("k", { ttl: "1h", ...typo({ ifmatch: "e" }) }), /"ifMatch"/);
-  await assert.rejects(bucketOf().clear(typo({ prefix: "a" })), /no option "prefix"/);
-  await assert.rejects(clientOf().accounts.put("shop", {}, typo({ ifabsent: true })), /"ifAbsent"/);
-});
-
-test("a write never ignores a condition", async () => {
-  await assert.rejects(bucketOf().putMany([["k", 1]], typo({ ifAbsent: true })), /no option "ifAbsent"/);
-  await assert.rejects(bucketOf().deleteMany(["k"], typo({ ifMatch: "e" })), /no option "ifMatch"/);
-  await assert.rejects(
-    bucketOf().update("k", () => 1, typo({ ifMatch: "e" })),
-    /no option "ifMatch"/,
-  );
-  await assert.rejects(
-    clientOf()
-      .counters("b")
-      .increment("k", 1, typo({ ifAbsent: true })),
-    /no option "ifAbsent"/,
-  );
-});
-
-test("a number in a map becomes text, with a warning", async (t) => {
-  const warnings = warningsOf(t);
-  const seen: Request[] = [];
-  await clientOf(accepting(seen))
-    .maps("b")
-    .set("k", "age", 7 as never);
-  assert.equal(await seen[0]?.text(), "7");
-  assert.match(String(warnings), /sets and maps store text/);
-  await assert.rejects(
-    clientOf()
-      .maps("b")
-      .set("k", "age", {} as never),
-    /neither a string/,
-  );
-});
-
-test("an answer without a context causes a warning, unless it is not from a node", async (t) => {
-  const warnings = warningsOf(t);
-  assert.equal(await bucketOf(() => new Response(null, { status: 204 })).put("k", 1), "");
-  assert.equal(await bucketOf(() => Response.json(1)).get("k"), 1);
-  assert.match(String(warnings), /no Annulus-Context/);
+test("an answer without a context is not taken for that of a node", async () => {
   const page = () => new Response("<h1>Welcome</h1>", { headers: { "content-type": "text/html" } });
-  await assert.rejects(bucketOf(page).get("k"), /not from a node/);
-  await assert.rejects(bucketOf(() => Response.json({})).put("k", 1), /not from a node/);
-  await assert.rejects(bucketOf(() => Response.json({})).delete("k"), /not from a node/);
+  for (const answer of [page, () => Response.json({}), () => new Response(null, { status: 204 })]) {
+    await assert.rejects(bucketOf(answer).get("k"), /not from a node/);
+    await assert.rejects(bucketOf(answer).put("k", 1), /not from a node/);
+    await assert.rejects(bucketOf(answer).delete("k"), /not from a node/);
+  }
 });
 
 test("durations are milliseconds or text", async (t) => {

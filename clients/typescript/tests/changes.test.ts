@@ -93,8 +93,7 @@ test("a feed tells what to do when its token is too old", async () => {
 test("counters, sets and maps have changes with their values", async () => {
   const [counters, sets, maps] = [client.counters("counts"), client.sets("sets"), client.maps("maps")];
   for (const bucket of [counters, sets, maps]) await bucket.declare();
-  const returned: Promise<void> = counters.increment("k", 2n ** 60n); // As in programs for version 0.1.0.
-  assert.equal(await returned, 2n ** 60n);
+  assert.equal(await counters.increment("k", 2n ** 60n), 2n ** 60n);
   assert.equal((await counters.increment("k")) + 1n, 2n ** 60n + 2n);
   await sets.add("k", "red");
   await maps.set("k", "name", "Mia");

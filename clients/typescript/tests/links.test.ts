@@ -208,17 +208,16 @@ test("secrets are used, and never shown", async (t) => {
   assert.ok(sent.includes("BEGIN CERTIFICATE") && !sent.includes("PRIVATE KEY"));
 });
 
-/** A link as nodes show it that cannot verify. */
-const EARLIER = { link: "dr", bucket: "b", from: [], state: "following", current_at: null };
+const UNCHECKED = { link: "dr", bucket: "b", from: [], state: "following", current_at: null, differs: false };
 
 test("a link says what differs", async () => {
   const verified = { at: "2027-01-31T18:00:00.000Z", compared: 60, different: 1, keys: ["k"] };
-  const present = { ...EARLIER, differs: true, checking: "keep-both", verified };
-  const found = await clientOf(() => Response.json({ links: [EARLIER, present] })).links.list();
+  const present = { ...UNCHECKED, differs: true, checking: "keep-both", verified };
+  const found = await clientOf(() => Response.json({ links: [UNCHECKED, present] })).links.list();
   assert.deepEqual(
     found.map(({ differs, checking, verified }) => [differs, checking, verified]),
     [
-      [undefined, undefined, undefined],
+      [false, undefined, undefined],
       [true, "keep-both", { ...verified, at: new Date(verified.at) }],
     ],
   );
@@ -228,7 +227,7 @@ test("after an unknown outcome, a verification is repeated, but a repair is not"
   const seen: string[] = [];
   const accept = ({ method, url }: Request) => {
     seen.push(`${method} ${url.replace("http://node/v1/links/", "")}`);
-    return Response.json(EARLIER, { status: 202 });
+    return Response.json(UNCHECKED, { status: 202 });
   };
   assert.equal((await clientOf(broken, accept).links.verify("dr")).name, "dr");
   await clientOf(accept).links.repair("dr", { keep: "source" });
@@ -239,7 +238,10 @@ test("after an unknown outcome, a verification is repeated, but a repair is not"
   await assert.rejects(clientOf(broken, accept).links.repair("dr", { keep: "source" }), OutcomeUnknownError);
   await assert.rejects(clientOf(failure(409)).links.repair("dr", { keep: "source" }), { status: 409 });
   for (const options of [undefined, {}, { keep: "mine" }]) {
-    await assert.rejects(clientOf().links.repair("dr", options as never), /"keep" must be/);
+    await assert.rejects(
+      clientOf().links.repair("dr", options as never),
+      options ? /"keep" must be/ : /must be an object/,
+    );
   }
 });
 

@@ -34,6 +34,6 @@ export async function localCluster(shift: number, folder?: string) {
 /** The path of the program. Builds it, unless `ANNULUS_BIN` names one. */
 export async function program(): Promise<string> {
   if (process.env.ANNULUS_BIN) return process.env.ANNULUS_BIN;
-  await promisify(execFile)("cargo", ["build", "--release", "--bin", "annulus"], { cwd: ROOT, maxBuffer: 2 ** 30 });
-  return join(ROOT, "target/release/annulus");
+  await promisify(execFile)("cargo", ["build", "--bin", "annulus"], { cwd: ROOT, maxBuffer: 2 ** 30 });
+  return join(ROOT, "target/debug/annulus");
 }

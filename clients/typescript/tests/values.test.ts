@@ -1,4 +1,4 @@
-/** What becomes of values: they return as they were stored, cause a warning, or are refused. */
+/** What becomes of values: they return as they were stored, or are refused. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -48,7 +48,7 @@ test("bytes are stored as a Uint8Array, which is what get returns", async () => 
     await bucket.put("k", value);
     assert.deepEqual(await bucket.get("k"), bytes);
   }
-  for (const value of [bytes.buffer, new DataView(bytes.buffer)]) {
+  for (const value of [bytes.buffer, new DataView(bytes.buffer), Uint16Array.of(1)]) {
     const { bucket, stored } = storage();
     await assert.rejects(bucket.put("k", value), /Store a Uint8Array/);
     assert.equal(stored.writes, 0);
@@ -57,6 +57,13 @@ test("bytes are stored as a Uint8Array, which is what get returns", async () => 
 
 const circular: { self?: unknown } = {};
 circular.self = circular;
+class Secret {
+  readonly #amount = 1;
+  get amount(): number {
+    return this.#amount;
+  }
+}
+const half = "👍"[0] as string;
 const refused: [value: unknown, message: RegExp][] = [
   [undefined, /undefined.*use delete\(\)/],
   [Promise.resolve({ milk: 1 }), /a promise, so nothing was written\. Is an "await" missing/],
@@ -68,39 +75,39 @@ const refused: [value: unknown, message: RegExp][] = [
   [/x/, /a RegExp/],
   [new Date(Number.NaN), /an invalid date/],
   [circular, /contains itself \(at self\)/],
+  [{ items: [1, { photo: Uint8Array.of(1) }] }, /bytes \(Uint8Array\) \(at items\[1\]\.photo\).*key of their own/],
+  [{ file: Buffer.from("a") }, /bytes \(Uint8Array\) \(at file\)/],
+  [{ "a b": new ArrayBuffer(1) }, /at \["a b"\]/],
+  [{ cart: Promise.resolve(1) }, /a promise \(at cart\).*Is an "await" missing/],
+  [{ error: new TypeError("x") }, /a TypeError \(at error\)/],
+  [Object.assign(new RangeError("x"), { code: 5 }), /a RangeError/],
+  [{ limit: Number.POSITIVE_INFINITY }, /Infinity \(at limit\)/],
+  [[1, undefined], /undefined \(at \[1\]\)/],
+  [Array(1), /undefined \(at \[0\]\)/],
+  [Object.assign([1], { total: 1 }), /an array with named members/],
+  [{ [Symbol("id")]: 1 }, /a member whose name is a symbol/],
+  [{ f: () => 1, a: 1 }, /a function \(at f\)/],
+  [[Symbol.iterator], /a symbol/],
+  [{ pattern: /x/ }, /a RegExp \(at pattern\)/],
+  [{ form: new URLSearchParams("a=1") }, /a URLSearchParams/],
+  [{ price: new Secret() }, /a Secret \(at price\)/],
+  [{ at: new Date(Number.NaN) }, /an invalid date \(at at\)/],
+  [half, /not valid Unicode.*toWellFormed/],
+  [{ text: half }, /not valid Unicode \(at text\)/],
+  [{ [half]: 1 }, /not valid Unicode \(at \["\\ud83d"\]\)/],
 ];
 for (const [value, message] of refused) {
   test(`a value is refused with the reason: ${message.source}`, async () => {
     const { bucket, stored } = storage();
     await assert.rejects(bucket.put("k", value), (error) => error instanceof TypeError && message.test(error.message));
     await assert.rejects(bucket.putMany([["k", value]]), message);
+    await assert.rejects(bucket.atomic([{ op: "put", key: "k", value }]), message);
+    if (!(value instanceof Promise))
+      await assert.rejects(
+        bucket.update("k", () => value),
+        message,
+      );
     assert.equal(stored.writes, 0);
-  });
-}
-
-const changed: [value: unknown, message: RegExp][] = [
-  [{ items: [1, { photo: Uint8Array.of(1) }] }, /bytes \(Uint8Array\) \(at items\[…\]\.photo\)/],
-  [{ "a b": new ArrayBuffer(1) }, /at \["a b"\]/],
-  [Uint16Array.of(1, 2), /Store a Uint8Array/],
-  [{ cart: Promise.resolve(1) }, /a promise \(at cart\).*Is an "await" missing/],
-  [{ error: new TypeError("x") }, /a TypeError \(at error\)/],
-  [Object.assign(new RangeError("x"), { code: 5 }), /a RangeError/],
-  [[1, undefined, undefined], /undefined \(at \[…\]\)/],
-  [{ f: () => 1, a: 1 }, /a function \(at f\)/],
-  [[Symbol.iterator], /a symbol/],
-  [{ pattern: /x/ }, /a RegExp \(at pattern\)/],
-  [{ form: new URLSearchParams("a=1") }, /a URLSearchParams/],
-  [{ at: new Date(Number.NaN) }, /an invalid date \(at at\)/],
-];
-for (const [value, message] of changed) {
-  test(`a value is stored as by JSON.stringify, with one warning: ${message.source}`, async (t) => {
-    const { bucket, stored } = storage();
-    const warnings = warningsOf(t);
-    await bucket.put("k", value);
-    await bucket.put("k", value);
-    assert.equal(String(stored.body), JSON.stringify(value));
-    assert.equal(warnings.length, 1);
-    assert.match(String(warnings), message);
   });
 }
 
@@ -121,7 +128,7 @@ test("what JSON.stringify can express looks the same", async () => {
     numbers: [-0, 1e21, 1e-7, 2 ** 60, Object(5)],
     twice: [shared, shared],
     quote: 'a "b" \\ \n \u2028 👍',
-    buffer: Buffer.from("a"),
+    empty: [{}, Object.create(null), runInNewContext("({})")],
     plain: Object.assign(Object.create(null), { "": null }),
   };
   const { bucket, stored } = storage();
@@ -154,21 +161,22 @@ test("where a reviver gets no source text, large integers stay bytes, with a war
   assert.match(String(warnings), /Node\.js 26/);
 });
 
-test("half of a character stays in JSON, and is replaced elsewhere", async (t) => {
-  const { bucket } = storage();
-  const warnings = warningsOf(t);
-  const half = "👍"[0] as string;
-  await bucket.put("k", { [half]: half });
-  assert.deepEqual([await bucket.get("k"), warnings.length], [{ [half]: half }, 0]);
-  await bucket.put(half, half);
-  assert.equal(await bucket.get(half), "\ufffd");
-  assert.match(String(warnings), /not valid Unicode/);
+test("keys that are neither valid text nor bytes are refused", async () => {
+  const { bucket, stored } = storage();
+  for (const [key, message] of [
+    [half, /not valid Unicode/],
+    [5, /must be a string or a Uint8Array, not Number/],
+    [Uint16Array.of(256), /not Uint16Array/],
+  ] as [string, RegExp][]) {
+    await assert.rejects(bucket.put(key, 1), message);
+    await assert.rejects(bucket.putMany([[key, 1]]), message);
+    await assert.rejects(bucket.keyPage(key), message);
+  }
+  assert.equal(stored.writes, 0);
 });
 
-test("keys that are neither text nor bytes are refused", async () => {
-  const { bucket, stored } = storage();
-  await assert.rejects(bucket.put(5 as never, 1), /5 is neither a string/);
-  assert.equal(stored.writes, 0);
+test("half of a character in stored JSON can be read", async () => {
+  assert.deepEqual(await storage(JSON.stringify([half])).bucket.get("k"), [half]);
 });
 
 test("bytes may be changed while they are sent", async () => {

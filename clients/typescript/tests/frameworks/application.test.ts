@@ -6,7 +6,7 @@ import { KeyvStore } from "annulus/keyv";
 import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
-import Keyv from "keyv";
+import Keyv from "keyv5";
 import { expect, onTestFinished, test } from "vitest";
 import { cluster, errorsLogged, serve, urls, Visitor } from "./support.js";
 

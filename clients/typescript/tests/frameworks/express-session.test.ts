@@ -98,6 +98,17 @@ test("a save keeps a session that only touches have prolonged", async () => {
   expect((await mia.open(`${url}/user`)).text).toBe("mia");
 });
 
+test("a session that JSON would change is refused, and the stored one stays", async () => {
+  const { store } = await start({ prefix: "values" });
+  const [set, get] = [promisify(store.set).bind(store), promisify(store.get).bind(store)];
+  const base = { cookie: new session.Cookie(), user: "mia", visits: 1 };
+  const usual = { ...base, passport: { user: { id: 2n ** 70n, name: undefined } }, since: new Date(0), flash: {} };
+  await set("id", usual);
+  await expect(set("id", { ...base, challenge: Buffer.from("a") } as SessionData)).rejects.toThrow(/bytes.*challenge/);
+  await expect(set("id", { ...base, roles: new Set(["admin"]) } as SessionData)).rejects.toThrow("a Set (at roles)");
+  expect(await get("id")).toMatchObject({ passport: { user: { id: 2n ** 70n } }, since: usual.since.toJSON() });
+});
+
 test("a deleted bucket is declared again", async () => {
   const bucket = client.bucket("sessions-deleted");
   const { url, store } = await start({ bucket: bucket.name });

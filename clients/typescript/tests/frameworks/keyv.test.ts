@@ -1,8 +1,8 @@
 /** What Keyv's own tests leave out, with Keyv 5 and 6. */
 
 import { KeyvStore, SetupError } from "annulus/keyv";
-import Keyv5 from "keyv";
-import { Keyv as Keyv6 } from "keyv6";
+import { Keyv as Keyv6 } from "keyv";
+import Keyv5 from "keyv5";
 import { describe, expect, test, vi } from "vitest";
 import { client, errorsLogged, losing, ODD_KEYS, urls } from "./support.js";
 
@@ -26,6 +26,13 @@ describe.each([
     expect(await entriesOf(keyv)).toEqual(new Map(ODD_KEYS.map((key, index) => [key, index])));
     await keyv.clear();
     expect(await keyv.hasMany(ODD_KEYS)).not.toContain(true);
+  });
+
+  test("Keyv's serializer keeps what the client would refuse", async () => {
+    const keyv = open("values");
+    const value = { file: Buffer.from([255, 0]), half: "\ud83d" };
+    expect(await keyv.set("k", value)).toBe(true);
+    expect(await keyv.get("k")).toEqual(value);
   });
 
   test("clear spares namespaces that begin alike", async () => {

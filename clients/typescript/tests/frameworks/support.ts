@@ -15,6 +15,7 @@ export const client = new Client(urls);
 export const ODD_KEYS = [
   ...["a b", "a/b", "a//b", "a%002fb", "..", "../x", "?#", "{tag}", "\0\n", "清", "😀", "\ud83d", "\ud83e", "\ufffd"],
   ...["%#", "x".repeat(1019), "x".repeat(1024), `${"x".repeat(5000)}1`, `${"x".repeat(5000)}2`, "清".repeat(400)],
+  `${"x".repeat(5000)}\ud83d`,
 ];
 
 /** Serves an application until the end of the test, and returns its URL. */
