@@ -16,9 +16,7 @@ use crate::{
 pub struct Buckets {
     /// The buckets, sorted by name.
     pub buckets: Vec<Bucket>,
-    /// Whether all of them are here. If too many nodes are down, undeclared buckets can be missing. Nodes of earlier versions never list
-    /// them.
-    #[serde(default)]
+    /// Whether all of them are here. If too many nodes are down, undeclared buckets can be missing.
     pub complete: bool,
 }
 

@@ -20,7 +20,6 @@ pub struct Exact {
     /// The values, the oldest first. Empty if the key is missing. A value that was stored without a content type has none.
     pub values: Vec<Value>,
     /// For a counter, its sum for each time at which a part of it expires. For other keys, values that equal one of `values`, but expire later.
-    /// Empty if a node of an earlier version has coordinated the read.
     pub parts: Vec<Value>,
     /// Where a counter was counted. Pass it on with the value, so that no link adds the copy to its original.
     pub lineage: Option<String>,
@@ -32,7 +31,7 @@ impl Client {
     /// Reads a key as it is stored.
     ///
     /// # Errors
-    /// As [`get`](Self::get). The status is 400 if the node has an earlier version.
+    /// As [`get`](Self::get).
     pub async fn get_exact(&self, bucket: &str, key: impl AsRef<[u8]>, options: &Options) -> Result<Exact, Error> {
         #[derive(Default, Deserialize)]
         struct Body {
@@ -65,7 +64,7 @@ impl Client {
     /// Gives a counter this value. Its window stays, and so do concurrent increments. Unlike an increment, it can be repeated.
     ///
     /// # Errors
-    /// As [`put`](Self::put). The status is 400 while a node has an earlier version.
+    /// As [`put`](Self::put).
     pub async fn reset_counter(
         &self,
         bucket: &str,

@@ -71,7 +71,7 @@ impl Client {
     /// one node.
     ///
     /// # Errors
-    /// If no node answered in time, or the cluster has not formed. The status is 404 if the node has an earlier version.
+    /// If no node answered in time, or the cluster has not formed.
     pub async fn regions(&self) -> Result<Vec<Region>, Error> {
         let Regions { regions } = self.fetch("list the regions", "/v1/regions".to_owned()).await?;
         Ok(regions)
@@ -80,7 +80,7 @@ impl Client {
     /// Returns what the clients of the node that answers have read and written. To choose that node, use a client with only its URL.
     ///
     /// # Errors
-    /// If no node answered in time, or the cluster has not formed. The status is 404 if the node has an earlier version.
+    /// If no node answered in time, or the cluster has not formed.
     pub async fn traffic(&self) -> Result<Traffic, Error> {
         self.fetch("get the traffic", "/v1/traffic".to_owned()).await
     }

@@ -24,8 +24,8 @@ pub(crate) fn bucket(name: &str) -> Result<&str, String> {
     Ok(name)
 }
 
-/// Refuses to write to the buckets `.` and `..`. Proxies resolve such parts of a path, so the request would reach something else. Earlier
-/// versions may have stored data there, which can still be read and deleted.
+/// Refuses to write to the buckets `.` and `..`. Proxies resolve such parts of a path, so the request would reach something else. Keys that
+/// are stored there can still be read and deleted.
 pub(crate) fn writable<'b>(operation: &str, name: &'b str) -> Result<&'b str, Error> {
     if matches!(name, "." | "..") {
         let why = format!("invalid bucket name {name:?}: it has a meaning in paths");

@@ -89,6 +89,13 @@ impl Client {
 }
 
 fn ring_call(operation: &str, path: &str, change: &RingChange) -> Result<Call, Error> {
+    // JSON has `null` for such a number, which would leave the capacity as it is.
+    for (node, settings) in &change.set {
+        if let Some(capacity) = settings.capacity.filter(|capacity| !capacity.is_finite()) {
+            let why = format!("JSON cannot express {capacity}, the capacity of {node}. Use a finite number");
+            return Err(Error::invalid(operation, why));
+        }
+    }
     let body = serde_json::to_vec(change).map_err(|error| Error::invalid(operation, error.to_string()))?;
     Ok(Call {
         headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),

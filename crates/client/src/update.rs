@@ -1,6 +1,6 @@
 //! Changes a value without losing what others write at the same time.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -90,7 +90,6 @@ impl Client {
         let Some(_turn) = turns.enter(path, start + deadline.mul_f64(WAITING_SHARE)).await else {
             return Err(Error::busy(operation));
         };
-        let mut knows_expires = true;
         let mut outcome = Outcome::None;
         let mut conflict: Option<Conflict> = None;
         loop {
@@ -100,7 +99,7 @@ impl Client {
             (options.idempotency_key, options.stale) = (None, false);
             options.deadline = Some(end.saturating_duration_since(Instant::now()));
             let seen = self.get(bucket, key, &options).await?;
-            let put = replacing(&seen, compute(|| change(seen.values())), knows_expires);
+            let put = replacing(&seen, compute(|| change(seen.values())));
             let stored = put.bytes.clone();
             check_time(conflict.as_ref(), end, outcome)?;
             let start = Instant::now();
@@ -110,16 +109,14 @@ impl Client {
             };
             let has_changed = error.status() == Some(412);
             let may_repeat = options.on_unknown == OnUnknown::Retry && error.outcome() == Some(Outcome::Unknown);
-            let is_old_node = knows_expires && refuses_expiry(&error);
-            knows_expires &= !is_old_node;
             let pause = PAUSE.mul_f64(rand::rng().random());
             if has_changed {
                 let error = error.into_contended(operation.clone());
                 let took = start.elapsed();
                 conflict = Some(Conflict { error, took });
-            } else if !(may_repeat || is_old_node) || Instant::now() + pause >= end {
+            } else if !may_repeat || Instant::now() + pause >= end {
                 return Err(error);
-            } else if may_repeat {
+            } else {
                 outcome = Outcome::Unknown;
             }
             tokio::time::sleep(pause).await;
@@ -128,7 +125,7 @@ impl Client {
 }
 
 /// Writes only if the key still has the values that were read.
-fn replacing(seen: &Read, put: Put, knows_expires: bool) -> Put {
+fn replacing(seen: &Read, put: Put) -> Put {
     let has_expiry = put.ttl.is_some() || put.expires.is_some();
     // The merged value lasts as long as the last of its siblings. All have the same context and entity tag.
     let last = seen
@@ -136,8 +133,7 @@ fn replacing(seen: &Read, put: Put, knows_expires: bool) -> Put {
         .iter()
         .max_by_key(|value| (value.expires.is_none(), &value.expires));
     let put = match last {
-        Some(value) if !has_expiry && knows_expires => put.replacing(value),
-        Some(value) if !has_expiry => with_lifetime(put.replacing(value)),
+        Some(value) if !has_expiry => put.replacing(value),
         _ => put.context(seen.context()),
     };
     let unchanged = match last {
@@ -145,20 +141,4 @@ fn replacing(seen: &Read, put: Put, knows_expires: bool) -> Put {
         None => Condition::Absent,
     };
     put.only_if(unchanged)
-}
-
-/// Whether the node is of version 0.1.0. It knows only how long a value lasts, not until when, and not `never`.
-fn refuses_expiry(error: &Error) -> bool {
-    let parameter = error.problem().and_then(|problem| problem.facts.get("parameter"));
-    parameter.is_some_and(|name| name == "expires" || name == "ttl")
-}
-
-/// Says how long the value lasts, instead of until when.
-fn with_lifetime(mut put: Put) -> Put {
-    put.ttl = put.expires.take().map(|time| {
-        let left = annulus_time::parse(&time).map(|time| time.duration_since(SystemTime::now()));
-        // A value that has expired since expires again at once.
-        left.ok().and_then(Result::ok).unwrap_or(Duration::from_millis(1))
-    });
-    put
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use annulus_client::{
-    Builder, Cause, Change, Client, Condition, Context, OnUnknown, Options, Outcome, Page, Put, Quorum, Read, Readiness,
+    Builder, Cause, Change, Client, Condition, Context, OnUnknown, Options, Outcome, Page, Put, Quorum, Read,
+    Readiness, RingChange,
 };
 
 use crate::fake::{Act, Fake, nobody, problem, response};
@@ -477,4 +478,17 @@ async fn replacing_a_value_keeps_its_expiry() {
     let put = Put::new("y").replacing(&value);
     assert_eq!(put.context.as_ref(), Some(&value.context));
     assert_eq!((put.ttl, put.expires.as_ref()), (None, value.expires.as_ref()));
+}
+
+#[tokio::test]
+async fn capacity_that_json_would_change_is_refused() {
+    let node = Fake::good().await;
+    for capacity in [f64::NAN, f64::INFINITY] {
+        let mut change = RingChange::default();
+        change.set.entry("n1".to_owned()).or_default().capacity = Some(capacity);
+        let error = client(&[&node]).change_ring(&change).await.unwrap_err();
+        assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
+        assert!(error.to_string().contains("the capacity of n1"), "{error}");
+    }
+    assert!(node.seen().is_empty());
 }

@@ -125,24 +125,18 @@ async fn only_an_idempotent_update_is_repeated_after_a_lost_answer() {
 }
 
 #[tokio::test]
-async fn nodes_that_know_only_lifetimes_get_one() {
+async fn update_keeps_the_expiry() {
     let node = Fake::scripted(|seen| match seen.nth {
-        0 | 2 => {
+        0 => {
             let headers = [
                 ("annulus-context", "seen-0"),
                 ("annulus-expires", "2999-01-31T18:00:00.000Z"),
             ];
             Act::Answer(response(200, &headers, "".into()))
         }
-        1 => problem(
-            400,
-            r#"{"title":"Unknown parameter","status":400,"parameter":"expires"}"#,
-        ),
         _ => Act::Serve,
     })
     .await;
     assert_eq!(update(&node, &Options::default()).await.unwrap(), "x");
-    let seen = node.seen();
-    assert_eq!(seen[1], "PUT /v1/kv/b/k?expires=2999-01-31T18%3A00%3A00.000Z");
-    assert!(seen[3].starts_with("PUT /v1/kv/b/k?ttl=3"), "{seen:?}");
+    assert_eq!(node.seen()[1], "PUT /v1/kv/b/k?expires=2999-01-31T18%3A00%3A00.000Z");
 }
