@@ -22,7 +22,7 @@ interface NodeReport {
   partitions_recovering: number;
   recovering: number[];
   peers: { name: string; behind: number; ahead: number; partitions: number }[];
-  unreached?: string[];
+  unreached: string[];
   hints: { for: string; count: number; bytes: number }[];
   warnings: string[];
 }
@@ -190,8 +190,8 @@ interface Link {
   received: number;
   applied: number;
   concurrent: number;
-  /** The link has stopped because the bucket differs from its source. Missing if the node cannot verify. */
-  differs?: boolean;
+  /** The link has stopped because the bucket differs from its source. */
+  differs: boolean;
   /** The verification or repair that was asked for, until it has ended. */
   checking?: "verify" | "keep-source" | "keep-both" | "drain";
   /** The result of the latest one, with up to 20 of the keys that differ. */

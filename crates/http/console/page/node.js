@@ -10,7 +10,7 @@ import { finding, remarks } from "./now.js";
 import { card, facts, needsMonitor, nodeLink, note, status, table } from "./ui.js";
 
 /** @param {NodeReport} report */
-function replication({ peers, hints, unreached = [] }) {
+function replication({ peers, hints, unreached }) {
 	const names = [...new Set([...peers.map((peer) => peer.name), ...hints.map((hint) => hint.for), ...unreached])];
 	const lag = (/** @type {string} */ name) => peers.find((peer) => peer.name === name);
 	if (!names.length) return note("It reaches all members, knows of no difference to them, and keeps no hints.");

@@ -134,7 +134,7 @@ function LinkView({ link }) {
 	};
 	return html`<article class="box" aria-label=${name}>
 		<div class="row title"><h2>${name}</h2><div class="row">
-			${differs != null && !checking && button(all ? "Verify all buckets" : "Verify", () => verify.run(start("verify")))}
+			${!checking && button(all ? "Verify all buckets" : "Verify", () => verify.run(start("verify")))}
 			${(differs || !!verified?.different) && button("Repair…", () => ask("repair"))}
 			${standby && button("Promote…", () => ask("promote"))}</div></div>
 		${failure(verify.error)}

@@ -105,11 +105,8 @@ test("a link shows what differs, and is repaired only after a confirmation", () 
       sent.push(`${route.request().method()} ${new URL(route.request().url()).search}`);
       return route.fulfill({ status, json: status === 202 ? shown : { title: "The source is away" } });
     });
-    // Earlier nodes can neither verify nor repair.
     await see(link, "90 min");
-    assert.deepEqual(await link.getByRole("button").allInnerTexts(), ["Promote…"]);
-
-    shown.differs = false;
+    assert.deepEqual(await link.getByRole("button").allInnerTexts(), ["Verify", "Promote…"]);
     await press(page, "Verify");
     await see(link.getByRole("alert"), "The source is away");
     assert.equal(await link.getByRole("button", { name: "Repair…" }).count(), 0);

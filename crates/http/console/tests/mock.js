@@ -21,6 +21,7 @@ function member(i) {
     recovering: i === 6 ? range(256).map((k) => 6 + 100 * k) : [],
     peers: [{ name: "db-42", behind: 100 * i, ahead: 0, partitions: 2 }],
     hints: i % 20 ? [] : [{ for: "db-42", count: 5000, bytes: 4e6 }],
+    unreached: [],
     warnings: [],
   };
   return {
@@ -30,7 +31,7 @@ function member(i) {
     zone: "abc"[i % 3] ?? "",
     capacity: 1,
     votes: i % 15 === 0,
-    version: "0.1.0",
+    version: "0.2.0",
     in_ring: true,
     ...(i === 41
       ? { state: "down", silent_seconds: 300, report: null }
@@ -73,6 +74,7 @@ const link = {
   received: 123,
   applied: 100,
   concurrent: 2,
+  differs: false,
 };
 /** @type {Link[]} */
 const links = [

@@ -9,8 +9,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 
-const PROGRAM =
-  process.env.ANNULUS_BIN || fileURLToPath(new URL("../../../../target/release/annulus", import.meta.url));
+const PROGRAM = process.env.ANNULUS_BIN || fileURLToPath(new URL("../../../../target/debug/annulus", import.meta.url));
 // A node takes each variable that begins with ANNULUS_ for an option.
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("ANNULUS_")));
 
