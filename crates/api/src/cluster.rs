@@ -7,10 +7,8 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 pub struct Cluster {
     /// The cluster's id. Empty before the cluster has formed.
-    #[serde(default)]
     pub cluster: String,
     /// The ring's epoch.
-    #[serde(default)]
     pub epoch: u64,
     /// The name of the node that answered.
     pub node: String,
@@ -27,28 +25,21 @@ pub struct Member {
     /// Its liveness according to the node that answered.
     pub state: Liveness,
     /// Its address for clients.
-    #[serde(default)]
     pub http: String,
     /// Its address for other nodes.
-    #[serde(default)]
     pub peer: String,
     /// Its region.
-    #[serde(default)]
     pub region: String,
     /// Its zone.
-    #[serde(default)]
     pub zone: String,
     /// The machine that it shares with other nodes, if it names one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
     /// Its share of the data, relative to the other members.
-    #[serde(default)]
     pub capacity: f64,
-    /// Whether it is one of the nodes of which a majority must agree to each change of the ring. Earlier versions do not say.
-    #[serde(default)]
+    /// Whether it is one of the nodes of which a majority must agree to each change of the ring.
     pub votes: bool,
     /// The version of its software.
-    #[serde(default)]
     pub version: String,
     /// Why it and the node that answered do not reach each other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,13 +84,9 @@ pub struct Ring {
     pub partitions: usize,
     /// The number of owners of each partition.
     pub n: usize,
-    /// The names of all nodes in the ring. Earlier versions do not say.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "Vec::is_empty"))]
+    /// The names of all nodes in the ring.
     pub members: Vec<String>,
     /// The regions that store the buckets without `regions` of their own. Empty if all do.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "Vec::is_empty"))]
     pub pin: Vec<String>,
     /// The owners of each partition in these buckets, or in the one that was asked for, in the order of the preference list.
     pub owners: Vec<Vec<String>>,
@@ -109,8 +96,7 @@ impl Ring {
     /// Whether a node belongs to the ring. Outside the pinned regions, it stores only buckets that name its region.
     #[must_use]
     pub fn has(&self, node: &str) -> bool {
-        let mut nodes = self.members.iter().chain(self.owners.iter().flatten());
-        nodes.any(|name| name == node)
+        self.members.iter().any(|name| name == node)
     }
 }
 
@@ -128,7 +114,6 @@ pub struct Location {
     /// The owners, in the order of the preference list.
     pub owners: Vec<String>,
     /// The fallbacks for owners that are down, in order.
-    #[serde(default)]
     pub fallbacks: Vec<String>,
     /// The key's group, if its bucket is strong.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,7 +158,6 @@ pub struct Region {
     /// About how many bytes such writes have.
     pub behind_bytes: u64,
     /// How many milliseconds a message from the node that answered takes, there and back. `None` if that is not known.
-    #[serde(default)]
     pub round_trip_ms: Option<f64>,
 }
 

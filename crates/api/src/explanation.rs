@@ -40,7 +40,6 @@ pub struct OwnerCopy {
     /// Its versions, the latest last. At most 1024.
     pub versions: Vec<StoredVersion>,
     /// How many older versions are not listed.
-    #[serde(default)]
     pub versions_omitted: usize,
     /// How many writes it lacks, at least.
     pub missing: usize,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct History {
     /// The time that each sample covers.
     pub step_seconds: u64,
-    /// The nodes whose requests are left out, because they have not answered or run an earlier version.
+    /// The nodes whose requests are left out, because they have not answered.
     pub missing: Vec<String>,
     /// The oldest first. Times at which none of the nodes ran have no sample.
     pub samples: Vec<LoadSample>,

@@ -1,7 +1,6 @@
 //! The HTTP API of annulus as data: its JSON documents, and the table of its [routes].
 //!
-//! Nodes fill in the documents, the server sends them, and the Rust client reads them. So a renamed field changes the API. A field with a
-//! default may be missing in the answers of earlier versions.
+//! Nodes fill in the documents, the server sends them, and the Rust client reads them. So a renamed field changes the API.
 //!
 //! `cargo xtask openapi` writes `openapi.json` from all this. The comments of the documents become its descriptions, and the words
 //! "as RFC 3339" make a field a `date-time`.

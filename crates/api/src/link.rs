@@ -109,8 +109,6 @@ pub struct Link {
     /// What it is doing.
     pub state: LinkState,
     /// Whether it has stopped because the bucket differs from its source. A repair resolves that.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schemars(skip_serializing_if = "std::ops::Not::not"))]
     pub differs: bool,
     /// What it was told to do and has not finished: `verify`, `keep-source`, `keep-both` or `drain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

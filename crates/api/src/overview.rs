@@ -15,7 +15,6 @@ pub struct Overview {
     /// The ring's epoch.
     pub epoch: u64,
     /// Whether all data can be read and written. `None` if the node knows no ring yet.
-    #[serde(default)]
     pub availability: Option<Availability>,
     /// The most urgent first. Empty if all is well.
     pub attention: Vec<Attention>,
@@ -67,7 +66,7 @@ pub struct NodeOverview {
     pub in_ring: bool,
     /// For how long the answering node has not heard it.
     pub silent_seconds: u64,
-    /// `None` if it has not answered in time, or runs a version without reports.
+    /// `None` if it has not answered in time.
     pub report: Option<NodeReport>,
 }
 

@@ -16,7 +16,7 @@ pub struct Replication {
     pub peers: Vec<PeerLag>,
     /// The partitions whose replicas differ.
     pub partitions: Vec<PartitionLag>,
-    /// What the node stores. `None` if its version does not tell.
+    /// What the node stores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
     /// The state of strong buckets. Left out if the cluster has never had one.

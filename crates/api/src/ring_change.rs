@@ -162,7 +162,6 @@ pub struct Waiting {
     /// The node.
     pub node: String,
     /// Whether the node can be reached. If not, somebody must act.
-    #[serde(default)]
     pub reachable: bool,
     /// What the node must still do, or why it cannot.
     pub why: String,

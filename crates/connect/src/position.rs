@@ -54,8 +54,7 @@ pub(crate) struct Position {
     pub(crate) route: String,
     /// The target has stored everything before this token of the feed. `None` before the first one.
     pub(crate) token: Option<String>,
-    /// The ID of the target. Released versions do not store it.
-    #[serde(default)]
+    /// The ID of the target. A file may lack it.
     pub(crate) target_id: Option<String>,
     /// Whether the token is in the middle of a snapshot.
     pub(crate) in_snapshot: bool,

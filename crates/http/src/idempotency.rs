@@ -108,7 +108,7 @@ fn parse(headers: &HeaderMap) -> Result<(String, Duration), Problem> {
     Ok((key.to_owned(), lifetime))
 }
 
-/// Nodes store this hash, and a retry may reach a node of another version. So what it covers must never change.
+/// Nodes store this hash, and a retry may come after an upgrade. So what it covers must never change.
 fn hash_head(head: &Parts) -> u128 {
     let mut bytes = Vec::with_capacity(256);
     let mut add = |name: &[u8], value: &[u8]| {

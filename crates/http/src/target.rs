@@ -122,7 +122,7 @@ fn bucket(text: &str) -> Result<Bucket, Problem> {
 
 /// Refuses new data in the buckets `.` and `..`. HTTP clients resolve such parts of a path, so they reach something else.
 ///
-/// Earlier versions accepted these names, so what is stored there can still be read and deleted.
+/// Stored data may have such buckets, so their keys can be read and deleted.
 pub(crate) fn refuse_dots(bucket: &Bucket) -> Result<(), Problem> {
     match bucket.as_str() {
         name @ ("." | "..") => Err(INVALID_BUCKET

@@ -201,7 +201,7 @@ impl Security {
         match connector.connect(address, Port::Peers.buffered(socket)).await {
             Ok(stream) => opened(stream.into(), Port::Peers, &credentials),
             Err(error) => Err(match error.into() {
-                // Earlier versions close the connection.
+                // A node without a certificate sends an alert and closes the connection. The alert can be lost if that causes a reset.
                 HandshakeError::Io(_)
                 | HandshakeError::Tls(
                     rustls::Error::AlertReceived(AlertDescription::HandshakeFailure) | rustls::Error::InvalidMessage(_),

@@ -165,12 +165,12 @@ async fn topic_that_was_created_again_gets_the_present_state() {
 }
 
 #[tokio::test]
-async fn position_of_the_released_version_is_used_and_gets_the_id_of_the_topic() {
+async fn position_without_an_id_is_used_and_gets_that_of_the_topic() {
     let (node, broker) = (node().await, Broker::start(1).await);
     let folder = tempfile::tempdir().unwrap();
     let position = folder.path().join("position");
-    let released = r#"{"route":"bucket b and orders","token":"t1","in_snapshot":false,"clean_before":null}"#;
-    fs::write(&position, released).unwrap();
+    let without_id = r#"{"route":"bucket b and orders","token":"t1","in_snapshot":false,"clean_before":null}"#;
+    fs::write(&position, without_id).unwrap();
     let running = Running::start(&node, &broker, &position);
     eventually("the ID", || stored(&position).contains(&"01".repeat(16))).await;
     running.stop().await;

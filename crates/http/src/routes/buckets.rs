@@ -388,7 +388,7 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
     if !config.placement.is_strong() {
         return declaration;
     }
-    // Released clients need the settings of eventual buckets. These come closest.
+    // Every declaration shows the settings of eventual buckets. These come closest.
     api::Declaration {
         consistency: Some(api::Consistency::Strong),
         survives: view.survives,

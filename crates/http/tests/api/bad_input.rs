@@ -504,7 +504,7 @@ fn buckets_named_like_parts_of_a_path_take_no_new_data() {
                 let refused = server.ask(&format!("{method} {path}"), body.as_bytes()).await;
                 refused.problem(400, "invalid-bucket");
             }
-            // Earlier versions may have stored something there.
+            // Stored data may have such a bucket.
             server
                 .get(&format!("/v1/kv/{name}/k"))
                 .await
