@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 
 use annulus_causality::{Actor, CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
@@ -237,17 +237,10 @@ impl Hints {
 
     /// The limit for [`Hints::mark_outdated`] that covers all inherited hints. `None` if it would mark no further hint.
     pub(crate) fn end_of_inherited(&self) -> Option<u64> {
-        self.has_any_in(self.outdated_below..self.inherited_below)
-            .then_some(self.inherited_below)
-    }
-
-    pub(crate) fn has_outdated(&self) -> bool {
-        self.has_any_in(0..self.outdated_below)
-    }
-
-    fn has_any_in(&self, sequences: Range<u64>) -> bool {
+        let sequences = self.outdated_below..self.inherited_below;
         let mut owners = self.owners.values();
-        !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some())
+        let has_any = !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some());
+        has_any.then_some(self.inherited_below)
     }
 
     /// Marks the hints with smaller numbers than `below`.

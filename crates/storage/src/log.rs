@@ -2,12 +2,12 @@
 //! batch, so it costs little per write.
 //!
 //! A record's key is the batch's number, so that a scan reads the log in order. Its payload holds:
-//! - the actors of the batch, each up to three times. An entry names the first, second or third copy, depending on its [`Cause`]. Earlier
-//!   versions read that as usual, but would take a new field for damage;
+//! - the actors of the batch, each up to three times. An entry names the first, second or third copy, depending on its [`Cause`]. So the
+//!   cause takes no byte of its own in an entry;
 //! - its entries: the partition, an index into the actors, a range of counters, and `bucket ‖ 0 ‖ key`;
 //! - dots that were added without keys;
 //! - the changes of the fingerprints;
-//! - the latest timestamp of the node's clock, or the time of the last entry if that is later. Records of earlier builds do not have it;
+//! - the latest timestamp of the node's clock, or the time of the last entry if that is later. A record may lack it;
 //! - what change feeds must know: the entries that removed a key's last value, and partitions that changed in ways that the log does not
 //!   name. Most records do not have this part.
 //!
@@ -307,7 +307,7 @@ fn decode_details(reader: &mut Reader, batch: &mut LogBatch) -> Result<(), Decod
     Ok(())
 }
 
-/// Reads the timestamp at the end of a record. Records of earlier builds have none.
+/// Reads the timestamp at the end of a record, if it has one.
 pub(crate) fn decode_last_stamp(reader: &mut Reader) -> Result<Option<Timestamp>, DecodeError> {
     if reader.is_empty() {
         Ok(None)

@@ -346,7 +346,7 @@ impl<E: Engine> Replica<E> {
             let history = &mut self.history;
             record::decode(Space::Meta, NEEDED_FROM, payload, |reader| {
                 let needed_from = reader.varint("batch")?;
-                // Records of earlier builds lack the gaps. So all batches are decoded.
+                // A record of format 4 may lack the gaps. Then all batches are decoded.
                 if !reader.is_empty() {
                     history.restore_gaps(reader)?;
                     first = needed_from.min(checkpoint + 1);

@@ -12,7 +12,7 @@ use crate::engine::{Engine, EngineError, Space};
 use crate::hints::{self, Hint, HintCount, HintError, OverdueHint, StoredHint};
 use crate::record;
 
-/// The hints with smaller sequence numbers than this record's are outdated. Earlier versions ignore it.
+/// The hints with smaller sequence numbers than this record's are outdated. New hints get larger numbers, so the record can stay.
 const OUTDATED: &[u8] = b"outdated-hints";
 
 impl<E: Engine> Replica<E> {
@@ -220,11 +220,6 @@ impl<E: Engine> Replica<E> {
     pub fn forget_hint(&mut self, owner: NodeId, sequence: u64) {
         if self.hints.remove(owner, sequence) {
             self.staged.delete(Space::Hint, hints::key(owner, sequence));
-        }
-        // An earlier version would use these numbers again.
-        if self.hints.is_outdated(sequence) && !self.hints.has_outdated() {
-            self.hints.mark_outdated(0);
-            self.staged.delete(Space::Meta, Bytes::from_static(OUTDATED));
         }
     }
 

@@ -94,7 +94,7 @@ impl<E: Engine> Replica<E> {
         let known = indexed.and_then(|indexed| match (indexed, spare) {
             (None, None) => Ok(Object::default()),
             (None, Some(spare)) => spare,
-            // Only if the key is listed as deleted. An earlier version may have stored a value, and left the spare.
+            // Only if the key is listed as deleted. Otherwise a value came after the spare, and its record is lost.
             (Some(frame), Some(spare)) if matches!(index::open(&scope, &frame), Ok((_, Some(_)))) => spare,
             (Some(_), _) => Err(record::damaged(
                 Space::Object,

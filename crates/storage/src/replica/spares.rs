@@ -15,7 +15,7 @@ use super::keys::partition_of;
 use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 
-/// Prefix of the keys of spares, followed by the key of the object. Earlier versions ignore these records.
+/// Prefix of the keys of spares, followed by the key of the object.
 const PREFIX: &[u8] = b"spare/";
 const AFTER_PREFIX: &[u8] = b"spare0";
 

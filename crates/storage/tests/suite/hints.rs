@@ -137,7 +137,13 @@ fn hints_from_before_the_start_and_their_copies_stay_outdated_until_they_are_gon
         .into_iter()
         .for_each(|sequence| replica.forget_hint(NodeId(1), sequence));
     replica.commit().unwrap();
-    assert_eq!(engine.get(Space::Meta, b"outdated-hints"), Ok(None));
+
+    let mut replica = open(&engine);
+    let dots = CausalContext::from_iter([dot]);
+    replica.hint(NodeId(1), &address, &dots, delta, 0).unwrap();
+    replica.commit().unwrap();
+    let [next] = open(&engine).hints(NodeId(1), 0, usize::MAX).unwrap().try_into().unwrap();
+    assert_eq!(next.sender, Sender::Current);
 }
 
 #[test]

@@ -614,7 +614,7 @@ fn the_last_stamp_survives_a_restart() {
     for keys in [1, 17_000] {
         let engine = MemoryEngine::new();
         let mut replica = Replica::open(engine.clone(), partitions()).unwrap();
-        // Records of earlier builds have no timestamp, like these.
+        // These records have no timestamp.
         write(&mut replica, keys);
         let mut replica = Replica::open(engine.clone(), partitions()).unwrap();
         assert_eq!(replica.last_stamp(), None);

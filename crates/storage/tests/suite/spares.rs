@@ -119,7 +119,7 @@ fn spares_go_once_the_clock_covers_them_although_their_keys_stay_untouched() {
 }
 
 #[test]
-fn a_spare_that_an_earlier_version_has_left_does_not_hide_the_loss_of_a_value() {
+fn a_leftover_spare_does_not_hide_the_loss_of_a_value() {
     let mut engine = MemoryEngine::default();
     let mut replica = open(&engine);
     delete_value(&mut replica, 0);
