@@ -175,32 +175,6 @@ fn dev_prints_its_address_and_deletes_its_data() {
 }
 
 #[test]
-fn forms_of_commands_from_earlier_versions_still_work() {
-    let cluster = Cluster::start(1);
-    let urls = cluster.urls();
-    let annulus = |arguments: &[&str]| run(&[arguments, &["--url", &urls]].concat());
-    assert!(annulus(&["put", "b", "k", "value"]).status.success());
-    let refused = annulus(&["delete", "b", "k", "--if-absent"]);
-    assert_eq!(refused.status.code(), Some(1), "the key has a value");
-    assert!(annulus(&["delete", "b", "other", "--if-absent"]).status.success());
-    let located = annulus(&["ring", "b", "k"]);
-    assert!(
-        text(&located.stdout).contains("owners     n1"),
-        "{}",
-        text(&located.stderr)
-    );
-    assert_eq!(located.stdout, annulus(&["ring", "locate", "b", "k"]).stdout);
-    assert!(annulus(&["repair", "--within", "60"]).status.success());
-    let unknown = annulus(&["ring", "lst"]);
-    assert_eq!(unknown.status.code(), Some(2));
-    assert!(
-        text(&unknown.stderr).contains("no command \"lst\""),
-        "{}",
-        text(&unknown.stderr)
-    );
-}
-
-#[test]
 fn status_and_ring_show_every_node() {
     let cluster = Cluster::start(3);
     for command in ["status", "ring"] {

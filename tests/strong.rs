@@ -111,7 +111,7 @@ fn archives_keep_strong_buckets() {
     succeeds(&source, &format!("export --archive {folder}/live"));
     assert_eq!(
         [format("notes"), format("live")],
-        [r#"{"annulus_archive":1,"#, r#"{"annulus_archive":3,"#]
+        [r#"{"annulus_archive":3,"#; 2]
     );
     source.kill(0);
     succeeds(

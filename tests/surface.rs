@@ -127,13 +127,6 @@ fn print(surface: &Surface) -> String {
     list
 }
 
-/// Whether the program accepts these arguments, although no help shows them.
-fn is_accepted(place: &str, item: &str) -> bool {
-    let words = place.split(' ').skip(1).chain([item]).filter(|word| !word.is_empty());
-    let arguments: Vec<&str> = words.chain(["--help"]).collect();
-    place.starts_with("annulus") && run(&arguments).status.success()
-}
-
 #[test]
 fn nothing_that_was_released_has_disappeared() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(LIST);
@@ -142,16 +135,13 @@ fn nothing_that_was_released_has_disappeared() {
     let mut missing = Vec::new();
     for (place, items) in &released {
         let known = present.get(place);
-        if known.is_none() && !is_accepted(place, "") {
+        if known.is_none() {
             missing.push(place.clone());
         }
         let gone = items
             .iter()
             .filter(|item| !known.is_some_and(|known| known.contains(*item)));
-        missing.extend(
-            gone.filter(|item| !is_accepted(place, item))
-                .map(|item| format!("{place}: {item}")),
-        );
+        missing.extend(gone.map(|item| format!("{place}: {item}")));
     }
     assert!(missing.is_empty(), "programs that use these would fail: {missing:#?}");
 

@@ -50,15 +50,6 @@ impl Absent {
     }
 }
 
-/// The names of the nodes that one of them does not hear, whether they are suspect or down.
-pub(crate) async fn silent(client: &Client) -> Result<Vec<String>, annulus_client::Error> {
-    let nodes = client.cluster().await?.nodes.into_iter();
-    Ok(nodes
-        .filter(|node| node.state != Liveness::Alive)
-        .map(|node| node.name)
-        .collect())
-}
-
 /// A client that asks only this node of a cluster, and only once.
 pub(crate) fn one_attempt(cluster: &Client, address: &str) -> Result<Client, annulus_client::Error> {
     Client::builder()

@@ -489,17 +489,7 @@ fn show(buckets: &[Declaration], target: &Target) -> Result<(), Failure> {
             "note: {name} is moving in change {id}; `annulus ring changes` shows its progress, `annulus ring cancel` cancels it"
         );
     }
-    // Scripts read the columns of earlier versions, so eventual buckets alone get no further ones.
-    if buckets.iter().map(Some).any(is_strong) {
-        print::<13>(buckets)
-    } else {
-        print::<11>(buckets)
-    }
-}
-
-/// Prints the first `N` columns.
-fn print<const N: usize>(buckets: &[Declaration]) -> Result<(), Failure> {
-    let head = [
+    let mut table = Table::new([
         "BUCKET",
         "N",
         "REGIONS",
@@ -513,10 +503,9 @@ fn print<const N: usize>(buckets: &[Declaration]) -> Result<(), Failure> {
         "DECLARED",
         "CONSISTENCY",
         "SURVIVES",
-    ];
-    let mut table = Table::<N>::new(std::array::from_fn(|column| head[column]));
+    ]);
     for bucket in buckets.iter().cloned().map(declarable) {
-        let cells = [
+        table.row([
             bucket.name.clone(),
             text(bucket.n),
             regions(&bucket),
@@ -530,8 +519,7 @@ fn print<const N: usize>(buckets: &[Declaration]) -> Result<(), Failure> {
             if bucket.declared { "yes" } else { "no" }.to_owned(),
             text(bucket.consistency.or(Some(Consistency::Eventual))),
             text(bucket.survives),
-        ];
-        table.row(std::array::from_fn(|column| cells[column].clone()));
+        ]);
     }
     table.print()
 }

@@ -1,7 +1,5 @@
 //! `annulus delete`: deletes a key. Deleting a missing key succeeds.
 
-use annulus_client::Condition;
-
 use super::{
     failure::Failure,
     put::{Guard, acknowledge},
@@ -15,9 +13,6 @@ pub(crate) struct Delete {
     place: Place,
     #[command(flatten)]
     guard: Guard,
-    /// Delete only if the key has no value. The first versions had this option for all writes
-    #[arg(long, hide = true, conflicts_with = "if_match")]
-    if_absent: bool,
     #[command(flatten)]
     options: WriteOptions,
     #[command(flatten)]
@@ -30,17 +25,12 @@ impl Delete {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.waterfall.apply(self.target.client()?);
         let context = self.guard.context();
-        let condition = if self.if_absent {
-            Condition::Absent
-        } else {
-            self.guard.condition()
-        };
         let written = client
             .delete_if(
                 &self.place.bucket,
                 self.place.key(),
                 context.as_ref(),
-                &condition,
+                &self.guard.condition(),
                 &self.options.options(),
             )
             .await?;

@@ -187,18 +187,8 @@ async fn remove(name: &str, target: &Target) -> Result<(), Failure> {
             );
         }
     }
-    // A node of protocol 10 does not say whom it has not reached.
-    let silent = if unreached.is_empty() {
-        absent::silent(&client).await
-    } else {
-        Ok(unreached)
-    };
-    let doubt = match silent {
-        Ok(nodes) if nodes.is_empty() => None,
-        Ok(nodes) => Some(absent::subject(&nodes, "does not answer", "do not answer")),
-        Err(error) => Some(format!("cannot tell whether all nodes answer: {error}")),
-    };
-    if let Some(doubt) = doubt {
+    if !unreached.is_empty() {
+        let doubt = absent::subject(&unreached, "does not answer", "do not answer");
         eprintln!(
             "annulus: {doubt}; a node that is cut off may still run the link; before you empty the source, repeat this command until it names no node"
         );
@@ -249,7 +239,7 @@ impl Add {
         }
         if is_new && let Ok(Some(bucket)) = hub_of_counters(&client, &link).await {
             eprintln!(
-                "annulus: bucket {bucket} has several sources now; a counter may count twice if a program or an earlier version of this command has copied it between them; see \"Copied counters\" in docs/link-repair.md"
+                "annulus: bucket {bucket} has several sources now; a counter may count twice if it was copied between them without its origin; see \"Copied counters\" in docs/link-repair.md"
             );
         }
         let has_no_answer = (self.check && link.source_cluster.is_none()).then_some("its source has not answered");

@@ -64,7 +64,7 @@ impl Replacement {
         }
         let partial = Partial::create(files::folder_of(&path))?;
         let file = files::create_private(&partial.path().join(INCOMPLETE))?;
-        // An operator may have let a group read the backups. That all users can is rather left from an earlier version.
+        // An operator may have let a group read the backups. A mode that lets all users read them is rather an accident.
         earlier.map_or(Ok(()), |earlier| {
             let mask = if earlier.mode() & 0o004 == 0 { 0o770 } else { 0o700 };
             files::inherit(&file, &earlier, mask)
@@ -88,7 +88,6 @@ fn remove_abandoned(folder: &Path) {
             let _ = if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 fs::remove_dir_all(entry.path())
             } else {
-                // Earlier versions wrote archives into a single file.
                 fs::remove_file(entry.path())
             };
         }

@@ -16,9 +16,6 @@ pub(crate) struct Repair {
     /// How long to wait; after that, the nodes continue the repair
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = humantime::parse_duration)]
     deadline: Duration,
-    /// The same in seconds: the name that `--deadline` had at first
-    #[arg(long, hide = true, value_name = "SECONDS", conflicts_with = "deadline")]
-    within: Option<u64>,
     #[command(flatten)]
     target: Target,
 }
@@ -48,9 +45,8 @@ impl Repair {
         let (reach, nodes) = (Reach::find(&client, &seen).await, seen.nodes);
         let mut lines = ask_all(&reach, &nodes, true).await;
         let mut shown = String::new();
-        let deadline = self.within.map_or(self.deadline, Duration::from_secs);
         let began = Instant::now();
-        while began.elapsed() < deadline {
+        while began.elapsed() < self.deadline {
             let summary = summary(&lines);
             if !self.target.json && summary != shown {
                 output::line(&summary)?;

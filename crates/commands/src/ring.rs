@@ -11,11 +11,6 @@ use super::{advise::Advise, failure::Failure, output, ring_change, table::Table,
 pub(crate) struct Ring {
     #[command(subcommand)]
     command: Option<Command>,
-    /// The first versions had `annulus ring BUCKET KEY` for what is `locate` now
-    #[arg(hide = true)]
-    bucket: Option<String>,
-    #[arg(hide = true)]
-    key: Option<OsString>,
     #[command(flatten)]
     target: Target,
 }
@@ -71,13 +66,6 @@ struct Locate {
 
 impl Ring {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        if let Some(bucket) = self.bucket {
-            let Some(key) = self.key else {
-                return Err(Failure::Usage(format!("`annulus ring` has no command {bucket:?}")));
-            };
-            let target = self.target;
-            return Locate { bucket, key, target }.run().await;
-        }
         match self.command {
             None => show(&self.target).await,
             Some(Command::Locate(locate)) => locate.run().await,

@@ -80,7 +80,6 @@ impl Status {
             .as_ref()
             .map_or_else(Vec::new, |ring| warnings(&seen.nodes, ring, is_changing));
         let has_data = |member: &Member| ring.as_ref().is_none_or(|ring| ring.has(&member.name));
-        // Nodes of earlier versions do not tell.
         let mut regions = regions::seen_by(&seen, &client).await.unwrap_or_default();
         if regions.len() < 2 {
             regions.clear();

@@ -26,7 +26,7 @@ impl Waterfall {
 
 fn text(timing: &Timing) -> String {
     let Some(total) = timing.steps.first() else {
-        return "the answer has no steps: the node runs an earlier version, or has refused the request at once"
+        return "the answer has no steps: the node has refused the request at once"
             .to_owned();
     };
     let mut table = Table::new(["STEP", "      TIME", "WHEN", "DETAIL"]);

@@ -30,7 +30,6 @@ use annulus_client::{Bucket, Conflicts, JsonKey, Value};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::bucket::is_strong;
 pub(crate) use dated::Dating;
 pub(crate) use disks::Disks;
 pub(crate) use load::Load;
@@ -41,12 +40,8 @@ pub(crate) use save::Save;
 pub(crate) use selection::{Selection, SelectionArgs};
 pub(crate) use writer::Destination;
 
-/// The format of an archive of one bucket. All versions can read it.
-const ONE_BUCKET: u32 = 1;
-/// The format of an archive of all buckets. Each key names its bucket.
-const ALL_BUCKETS: u32 = 2;
-/// Either of these with a strong bucket. Versions that do not know this format would restore that bucket as an eventual one.
-const WITH_STRONG: u32 = 3;
+/// The format that is written. Format 1 has one bucket, format 2 all of them, and neither has a strong one. They are read like this one.
+const FORMAT: u32 = 3;
 
 /// How every archive begins.
 pub(crate) const START: &[u8] = br#"{"annulus_archive":"#;
@@ -109,8 +104,7 @@ enum Contents {
         declarations: BTreeMap<String, Bucket>,
     },
     One {
-        /// `None` in archives of earlier versions.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        /// Format 1 may lack it.
         bucket: Option<String>,
         /// `None` if the bucket was not declared.
         declaration: Option<Bucket>,
@@ -125,15 +119,6 @@ impl Contents {
             Self::One { declaration, .. } => declaration.as_ref(),
         }
     }
-
-    fn format(&self) -> u32 {
-        match self {
-            Self::All { declarations } if declarations.values().map(Some).any(is_strong) => WITH_STRONG,
-            Self::One { declaration, .. } if is_strong(declaration.as_ref()) => WITH_STRONG,
-            Self::All { .. } => ALL_BUCKETS,
-            Self::One { .. } => ONE_BUCKET,
-        }
-    }
 }
 
 /// A key with all its values.
@@ -145,10 +130,10 @@ struct Entry {
     key: JsonKey,
     /// What a reader gets.
     values: Vec<Stored>,
-    /// What `values` do not show; see [`annulus_client::Exact::parts`]. Earlier versions ignore it.
+    /// What `values` do not show; see [`annulus_client::Exact::parts`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parts: Vec<Stored>,
-    /// See [`annulus_client::Exact::lineage`]. Earlier versions neither write nor read it.
+    /// See [`annulus_client::Exact::lineage`]. Formats 1 and 2 may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lineage: Option<String>,
 }

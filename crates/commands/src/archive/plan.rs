@@ -89,7 +89,7 @@ impl Plan {
             }
             let conflicts = conflicts_of(declaration);
             if conflicts == Conflicts::Counter {
-                bucket.check_resets(client).await?;
+                bucket.check_links_are_current(client).await?;
                 bucket.warn_of_links(client).await;
             }
             let target = Target {
@@ -346,19 +346,11 @@ impl Archived<'_> {
         Ok(())
     }
 
-    /// Fails if the nodes cannot reset counters. With increments, two imports at the same time would add up.
-    async fn check_resets(&self, client: &Client) -> Result<(), Failure> {
+    /// Fails if a link may still add to the counters what the archive has counted already.
+    async fn check_links_are_current(&self, client: &Client) -> Result<(), Failure> {
         let Some(Needs { parts, .. }) = self.needs else {
             return Ok(());
         };
-        let is_unknown = match client.reset_part(self.name, &parts.key, 0, None, None, &trial()).await {
-            Err(error) if error.status() != Some(400) => return Err(error.into()),
-            tried => tried.is_err_and(|error| !error.problem().is_some_and(is_about_w)),
-        };
-        if is_unknown && parts.number > 0 {
-            let why = "it is a counter, and some nodes have an earlier version, which could count it twice";
-            return self.refuse(&parts.key, why, "Upgrade all nodes first.");
-        }
         // An account may not see links.
         let links = client.links().await.unwrap_or_default();
         let is_behind = |link: &&Link| link.concerns(self.name) && link.state != LinkState::Following;

@@ -12,7 +12,7 @@ use annulus_http::text::{Foreign, without_mark};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    Contents, Entry, Line, MAX_LINE_BYTES, ONE_BUCKET, START, WITH_STRONG, conflicts_of, is_stream, needs::Needs,
+    Contents, Entry, FORMAT, Line, MAX_LINE_BYTES, START, conflicts_of, is_stream, needs::Needs,
 };
 use crate::failure::Failure;
 
@@ -107,11 +107,11 @@ fn read_first(source: &mut impl BufRead) -> Result<(Vec<u8>, Contents), String> 
     let line = first.starts_with(START).then(|| serde_json::from_slice(&first));
     match line {
         Some(Ok(Line::First {
-            annulus_archive: ONE_BUCKET..=WITH_STRONG,
+            annulus_archive: 1..=FORMAT,
             contents,
         })) => Ok((first, contents)),
         Some(Ok(Line::First { annulus_archive, .. })) => Err(format!(
-            "the archive has format {annulus_archive}, and this version reads formats up to {WITH_STRONG}"
+            "the archive has format {annulus_archive}, and this version reads formats up to {FORMAT}"
         )),
         Some(Err(error)) if error.is_eof() => Err("the archive was cut short in its first line".to_owned()),
         _ => Err(

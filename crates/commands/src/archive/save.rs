@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use annulus_client::{Bucket, Buckets, Client, Conflicts, Error, Options, Page, Value};
+use annulus_client::{Bucket, Buckets, Client, Error, Options, Page, Value};
 
 use super::{
     Contents, Entry, Stored, conflicts_of, has_ordinary_value,
@@ -12,7 +12,6 @@ use crate::{
     absent::Absent,
     bucket::{declarable, declaration_of, is_strong, warn_of_lacking_keys},
     each::each,
-    etag,
     failure::Failure,
     keys::{Keys, is_empty_at_standby},
     output,
@@ -78,7 +77,7 @@ impl Save<'_> {
                 self.options.clone()
             };
             let shared = Arc::new((Arc::clone(&patience), options.clone()));
-            let (before, mut lacks_lineage) = (writer.keys, false);
+            let before = writer.keys;
             let conflicts = conflicts_of(declaration.as_ref());
             let mut keys = Keys::new(self.target, &bucket, self.prefix.clone(), options.sloppy, self.deadline)?;
             loop {
@@ -115,7 +114,6 @@ impl Save<'_> {
                             report.add(name, 0, Outcome::Misfit)
                         }
                         Ok(mut entry) => {
-                            lacks_lineage |= entry.lineage.is_none();
                             entry.bucket = self.bucket.is_none().then(|| bucket.clone());
                             report.add(name, entry.size(), Outcome::Done);
                             if written.is_ok() {
@@ -127,13 +125,6 @@ impl Save<'_> {
                 };
                 each(page, self.concurrency, read, done).await?;
                 written.map_err(failed)?;
-            }
-            if lacks_lineage && conflicts == Conflicts::Counter {
-                eprintln!(
-                    "warning: bucket {bucket}: nodes of an earlier version show only the sum of a counter. If a part of one expires before the \
-                     rest, it lasts as long as the rest after an import. They also do not say where it was counted, so its copy may stop \
-                     a link."
-                );
             }
             if self.bucket.is_some() && writer.keys == before && declaration.is_none() && report.failures() == 0 {
                 return Err(Failure::new(format!("bucket {bucket} has no keys and is not declared")));
@@ -193,7 +184,7 @@ impl Save<'_> {
             if std::time::Instant::now() + PAUSE >= end {
                 return Err(Failure::Failed {
                     message: "too few nodes could name their buckets, so some may be missing".to_owned(),
-                    advice: Some("Nodes of earlier versions cannot name them: use --bucket there."),
+                    advice: Some("`annulus status` shows which nodes are not ready. Try again when they are, or use --bucket."),
                 });
             }
             tokio::time::sleep(PAUSE).await;
@@ -204,20 +195,7 @@ impl Save<'_> {
 /// The entry of a key, without its bucket.
 async fn read_exact(client: &Client, bucket: &str, key: &[u8], options: &Options) -> Result<Entry, Error> {
     let stored = |values: &[Value]| values.iter().map(Stored::from).collect();
-    match client.get_exact(bucket, key, options).await {
-        Ok(exact) => Ok(Entry::new(
-            None,
-            key.to_vec(),
-            stored(&exact.values),
-            stored(&exact.parts),
-            exact.lineage,
-        )),
-        // The node has an earlier version.
-        Err(error) if error.status() == Some(400) => {
-            let mut values = client.get(bucket, key, options).await?.values().to_vec();
-            etag::remove_default_types(&mut values);
-            Ok(Entry::new(None, key.to_vec(), stored(&values), Vec::new(), None))
-        }
-        Err(error) => Err(error),
-    }
+    let exact = client.get_exact(bucket, key, options).await?;
+    let (values, parts) = (stored(&exact.values), stored(&exact.parts));
+    Ok(Entry::new(None, key.to_vec(), values, parts, exact.lineage))
 }

@@ -10,7 +10,7 @@ use std::{
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{Contents, Entry, Line, MAX_LINE_BYTES, is_stream};
+use super::{Contents, Entry, FORMAT, Line, MAX_LINE_BYTES, is_stream};
 use crate::{files, partial::Replacement};
 
 /// Where an archive is written.
@@ -59,7 +59,7 @@ impl Writer {
             keys: 0,
         };
         writer.line(&Line::First {
-            annulus_archive: contents.format(),
+            annulus_archive: FORMAT,
             contents,
         })?;
         Ok(writer)

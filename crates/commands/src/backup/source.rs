@@ -111,7 +111,6 @@ fn classify(error: Error) -> SourceError {
             "{error}; a backup needs an account with --read '*' and --monitor, and the undo of a span needs to read whole buckets"
         )),
         (Cause::Invalid(_), _) => SourceError::Refused(error.to_string()),
-        (_, Some(404)) => SourceError::Away(format!("{error}; backups need this version on all nodes")),
         _ => SourceError::Away(error.to_string()),
     }
 }

@@ -13,8 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     FIRST_ANSWER, check_complete, finish, followers, read_authorities,
-    source::{Credentials, Source, working},
-    watch,
+    source::{Credentials, Source},
 };
 use crate::{failure::Failure, output, target::Target, until_interrupted};
 
@@ -221,17 +220,7 @@ impl Repair {
 
 async fn drain(source: &Source, name: &str) -> Result<(), Failure> {
     let client = &source.client;
-    let drained = async {
-        match client.drain_link(name).await {
-            // A source of `4bfe135` cannot drain. The verification shows whether everything has arrived.
-            Err(error) if matches!(error.status(), Some(400 | 405)) => {
-                tokio::time::sleep(2 * FIRST_ANSWER).await;
-                let link = watch(client, client.link(name).await?, ACCOUNT_LIFETIME, |_| false).await;
-                working(link).map_err(Failure::new)
-            }
-            link => finish(client, LinkTask::Drain, link?, None).await,
-        }
-    };
+    let drained = async { finish(client, LinkTask::Drain, client.drain_link(name).await?, None).await };
     let Err(failure) = until_interrupted(drained).await else {
         return Ok(());
     };
