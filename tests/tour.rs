@@ -450,7 +450,7 @@ impl Tour {
             return String::new();
         }
         let mut here = command.replace(
-            "$PWD/target/release",
+            "$PWD/target/debug",
             Path::new(BINARY).parent().unwrap().to_str().unwrap(),
         );
         here = here.replace(".cluster/certs", self.cluster.path().join("certs").to_str().unwrap());
