@@ -106,7 +106,7 @@ fn imports_at_the_same_time_do_not_add_up() {
 }
 
 #[test]
-fn archives_of_released_versions_are_restored() {
+fn archives_of_formats_1_and_2_are_restored() {
     let cluster = Cluster::start(1);
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let import = |name: &str, more: &[&str]| {
@@ -115,8 +115,17 @@ fn archives_of_released_versions_are_restored() {
             &[&["import", released.join(name).to_str().unwrap()], more].concat(),
         );
     };
-    import("5e99e38.archive", &["--bucket", "earlier"]);
-    import("4bfe135.archive", &[]);
+    import("format-1.archive", &["--bucket", "earlier"]);
+    import("format-2.archive", &[]);
+    import("format-1-with-parts.archive", &[]);
+    let exact = cluster.get(0, "/v1/kv/parts/k?siblings=exact").json();
+    let parts = exact["parts"].as_array().unwrap().iter();
+    assert_eq!(
+        parts
+            .map(|part| json!([part["value"], part["expires"]]))
+            .collect::<Value>(),
+        json!([["NQ==", null], ["Mg==", "2100-01-01T00:00:00.000Z"]])
+    );
     for bucket in ["earlier", "values"] {
         let read = cluster.get(0, &format!("/v1/kv/{bucket}/one"));
         assert_eq!(

@@ -109,10 +109,7 @@ fn archives_keep_strong_buckets() {
     let format = |name| fs::read_to_string(format!("{folder}/{name}")).unwrap()[..21].to_owned();
     succeeds(&source, &format!("export --archive --bucket notes {folder}/notes"));
     succeeds(&source, &format!("export --archive {folder}/live"));
-    assert_eq!(
-        [format("notes"), format("live")],
-        [r#"{"annulus_archive":3,"#; 2]
-    );
+    assert_eq!([format("notes"), format("live")], [r#"{"annulus_archive":3,"#; 2]);
     source.kill(0);
     succeeds(
         &source,

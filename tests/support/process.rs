@@ -61,11 +61,18 @@ impl Cluster {
 
     /// Like [`Cluster::start_in`], with one node in each of these regions.
     pub(crate) fn start_in_regions(directory: TempDir, regions: &[&str]) -> Cluster {
-        let mut cluster = Cluster::prepare(directory, None, (regions.len(), regions.len()), &[]);
+        Cluster::prepare_in(directory, regions.len(), regions)
+            .launch_all()
+            .await_all()
+    }
+
+    /// A cluster whose nodes are not started yet. The first ones are in these regions.
+    pub(crate) fn prepare_in(directory: TempDir, count: usize, regions: &[&str]) -> Cluster {
+        let mut cluster = Cluster::prepare(directory, None, (count, count), &[]);
         for (index, region) in regions.iter().enumerate() {
             cluster.add_flag(index, "--region", region);
         }
-        cluster.launch_all().await_all()
+        cluster
     }
 
     /// Like [`Cluster::start_with`], with certificates. Requests to it come from its administrator.

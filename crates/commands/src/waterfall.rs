@@ -26,8 +26,7 @@ impl Waterfall {
 
 fn text(timing: &Timing) -> String {
     let Some(total) = timing.steps.first() else {
-        return "the answer has no steps: the node has refused the request at once"
-            .to_owned();
+        return "the answer has no steps: the node has refused the request at once".to_owned();
     };
     let mut table = Table::new(["STEP", "      TIME", "WHEN", "DETAIL"]);
     for (index, step) in timing.steps.iter().enumerate() {

@@ -239,7 +239,8 @@ impl Hints {
     pub(crate) fn end_of_inherited(&self) -> Option<u64> {
         let sequences = self.outdated_below..self.inherited_below;
         let mut owners = self.owners.values();
-        let has_any = !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some());
+        let has_any =
+            !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some());
         has_any.then_some(self.inherited_below)
     }
 

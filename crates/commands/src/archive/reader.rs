@@ -11,9 +11,7 @@ use annulus_backup::Wanted;
 use annulus_http::text::{Foreign, without_mark};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{
-    Contents, Entry, FORMAT, Line, MAX_LINE_BYTES, START, conflicts_of, is_stream, needs::Needs,
-};
+use super::{Contents, Entry, FORMAT, Line, MAX_LINE_BYTES, START, conflicts_of, is_stream, needs::Needs};
 use crate::failure::Failure;
 
 /// The longest first line. The declarations of as many buckets as a cluster can have take much less.

@@ -184,7 +184,9 @@ impl Save<'_> {
             if std::time::Instant::now() + PAUSE >= end {
                 return Err(Failure::Failed {
                     message: "too few nodes could name their buckets, so some may be missing".to_owned(),
-                    advice: Some("`annulus status` shows which nodes are not ready. Try again when they are, or use --bucket."),
+                    advice: Some(
+                        "`annulus status` shows which nodes are not ready. Try again when they are, or use --bucket.",
+                    ),
                 });
             }
             tokio::time::sleep(PAUSE).await;

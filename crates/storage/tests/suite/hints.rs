@@ -142,7 +142,11 @@ fn hints_from_before_the_start_and_their_copies_stay_outdated_until_they_are_gon
     let dots = CausalContext::from_iter([dot]);
     replica.hint(NodeId(1), &address, &dots, delta, 0).unwrap();
     replica.commit().unwrap();
-    let [next] = open(&engine).hints(NodeId(1), 0, usize::MAX).unwrap().try_into().unwrap();
+    let [next] = open(&engine)
+        .hints(NodeId(1), 0, usize::MAX)
+        .unwrap()
+        .try_into()
+        .unwrap();
     assert_eq!(next.sender, Sender::Current);
 }
 
