@@ -17,6 +17,10 @@
 //! 6. For each partition: the member index of each owner, `u16`.
 //!
 //! A topology has another format number. It contains rings, each with its length `u32`.
+//!
+//! The format number says which optional parts follow. **A stored ring or topology must always encode to the same bytes again.** The hash of a
+//! ring's bytes is its [fingerprint](Ring::fingerprint), which is in the feed tokens that clients keep. Voters store the bytes of a topology,
+//! and a proposer compares them with its own.
 
 use crate::group::Group;
 use crate::topology::{Founder, Founding};
@@ -33,18 +37,18 @@ use crate::regions::Regions;
 use crate::ring::{Parts, Ring, RingError, check_members, copies};
 use crate::topology::{Moves, PastChange, RingChange, Stage, Topology};
 
-/// The format that this version writes and reads.
-pub(crate) const FORMAT: u8 = 3;
-/// The same, with placements in regions. Used only if there are any, so that earlier versions can read all other rings.
+/// The format of a ring without optional parts.
+const FORMAT: u8 = 3;
+/// The same, with placements in regions. Used only if there are any.
 const FORMAT_WITH_REGIONS: u8 = 4;
-/// The same, with a pin. Used once [`Ring::was_pinned_or_renamed`].
+/// The same, with a pin. That of a stored ring may be empty.
 const FORMAT_WITH_PIN: u8 = 5;
 /// Set in the format of a ring if it [has machines](Ring::has_machines).
 const WITH_MACHINES: u8 = 0x80;
 /// Set in the format of a ring if it [has moved buckets](Ring::has_moved_buckets).
 const WITH_MOVES: u8 = 0x40;
 const TOPOLOGY_FORMAT: u8 = 4;
-/// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings, so that earlier versions can read all others.
+/// The same, and at the end [`RingChange::cancelled`]. Used only if it contains rings.
 const FORMAT_WITH_CANCELLED: u8 = 5;
 /// A topology with strong placements begins with this number and its groups. One of the other formats follows.
 const FORMAT_WITH_GROUPS: u8 = 6;
@@ -53,7 +57,7 @@ const FORMAT_WITH_GROUPS: u8 = 6;
 const MIN_MEMBER_BYTES: usize = 3 + 4;
 
 pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
-    let format = if ring.was_pinned_or_renamed() {
+    let format = if ring.stored_pin().is_some() {
         FORMAT_WITH_PIN
     } else if ring.regional().is_empty() {
         FORMAT
@@ -76,9 +80,9 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
             put_text(member.machine_name(), out);
         }
     }
-    if ring.was_pinned_or_renamed() {
-        out.extend((ring.pin().regions().count() as u16).to_le_bytes());
-        ring.pin().regions().for_each(|region| put_text(region, out));
+    if let Some(pin) = ring.stored_pin() {
+        out.extend((pin.regions().count() as u16).to_le_bytes());
+        pin.regions().for_each(|region| put_text(region, out));
         out.push(u8::from(!ring.regional().is_empty()));
     }
     if ring.has_moved_buckets() {

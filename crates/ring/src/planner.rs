@@ -81,12 +81,11 @@ pub fn plan_with_pin(
     members.sort_by(|a, b| a.name.cmp(&b.name));
     check_members(replicas, &members)?;
     let pin = pin.among(&members);
-    let is_marked = !pin.is_empty() || previous.is_some_and(Ring::was_pinned_or_renamed);
     let (allowed, indexes) = (pin.select(&members), pin.indexes_in(&members));
     let copies = copies(replicas, allowed.len());
     // Members outside the pin come and go without any effect on the others, not even on the order of owners.
     let unchanged = previous.filter(|ring| {
-        is_marked
+        !(pin.is_empty() && ring.pin().is_empty())
             && (ring.partitions(), ring.copies()) == (partitions, copies)
             && ring.pin().select(ring.members()) == allowed
     });
@@ -111,7 +110,7 @@ pub fn plan_with_pin(
         table,
         regional,
         anywhere: previous.map(Ring::anywhere).cloned().unwrap_or_default(),
-        pin: is_marked.then_some(pin),
+        pin: (!pin.is_empty()).then_some(pin),
     })?)
 }
 

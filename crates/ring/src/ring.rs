@@ -41,7 +41,7 @@ pub struct Ring {
     regional: Regional,
     /// The number of copies of each placement that the ring defines without regions.
     anywhere: BTreeMap<Placement, u8>,
-    /// `None` until the first pin, or until a region that the ring names is renamed. See [`Ring::was_pinned_or_renamed`].
+    /// See [`Ring::stored_pin`].
     pin: Option<Pin>,
     /// Sorted. Derived.
     placements: Vec<Placement>,
@@ -62,7 +62,7 @@ pub struct Ring {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// The ring is encoded in a format that this version cannot read.
-    #[error("unknown ring format {got}: this version reads format {}", codec::FORMAT)]
+    #[error("unknown ring format {got}")]
     Format {
         /// The format found.
         got: u8,
@@ -251,10 +251,9 @@ impl Ring {
         self.pin.as_ref().unwrap_or(&NO_PIN)
     }
 
-    /// Whether this ring or an earlier one has had a pin, or has renamed a region that it [names](Ring::names_region). Nodes of protocol 10
-    /// cannot read such a ring.
-    pub fn was_pinned_or_renamed(&self) -> bool {
-        self.pin.is_some()
+    /// The pin as it is encoded. A ring of data format 6 may have an empty one, which is part of its fingerprint.
+    pub(crate) fn stored_pin(&self) -> Option<&Pin> {
+        self.pin.as_ref()
     }
 
     /// Whether the pin or a placement names this region.
@@ -348,11 +347,10 @@ impl Ring {
             ..member.clone()
         };
         let pinned: Vec<String> = self.pin().regions().map(name).collect();
-        let is_marked = self.pin.is_some() || names.keys().any(|region| self.names_region(region));
         let renamed = Parts {
             members: self.members.iter().map(member).collect(),
             regional: self.regional.renamed(names)?,
-            pin: is_marked.then(|| Pin::new(pinned.iter().map(String::as_str))),
+            pin: (!pinned.is_empty()).then(|| Pin::new(pinned.iter().map(String::as_str))),
             ..self.next_parts().ok()?
         };
         Ring::build(renamed).ok()
@@ -360,13 +358,13 @@ impl Ring {
 
     /// Whether both rings have the same members and the same pin, and each partition has the same owners.
     pub(crate) fn has_same_owners(&self, other: &Ring) -> bool {
-        (&self.members, &self.table, &self.regional, &self.anywhere, &self.pin)
+        (&self.members, &self.table, &self.regional, &self.anywhere, self.pin())
             == (
                 &other.members,
                 &other.table,
                 &other.regional,
                 &other.anywhere,
-                &other.pin,
+                other.pin(),
             )
     }
 

@@ -431,16 +431,6 @@ impl Topology {
         })
     }
 
-    /// Whether any of its rings [was pinned or renamed](Ring::was_pinned_or_renamed).
-    pub fn was_pinned_or_renamed(&self) -> bool {
-        self.stored_rings().any(Ring::was_pinned_or_renamed)
-    }
-
-    /// Whether any of its rings [has machines](Ring::has_machines).
-    pub fn has_machines(&self) -> bool {
-        self.stored_rings().any(Ring::has_machines)
-    }
-
     /// Whether any of its rings [has moved buckets](Ring::has_moved_buckets).
     pub fn has_moved_buckets(&self) -> bool {
         self.stored_rings().any(Ring::has_moved_buckets)

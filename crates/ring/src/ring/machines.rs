@@ -6,7 +6,7 @@ use super::Ring;
 use crate::member::{MachineName, NodeId};
 
 impl Ring {
-    /// Whether any member names its machine. Nodes of protocol 10 cannot read such a ring.
+    /// Whether any member names its machine.
     pub fn has_machines(&self) -> bool {
         !self.machines.is_empty()
     }

@@ -85,7 +85,7 @@ impl Ring {
         placement.fixed_copies().or_else(defined)
     }
 
-    /// Whether buckets were split off, or have given up their regions. Nodes of protocol 10 cannot read such a ring.
+    /// Whether buckets were split off, or have given up their regions.
     pub fn has_moved_buckets(&self) -> bool {
         self.partitions().splits() > 0 || !self.anywhere.is_empty()
     }

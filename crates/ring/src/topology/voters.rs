@@ -51,7 +51,7 @@ impl Topology {
             })
             .collect();
         ranked.sort_unstable();
-        // Earlier versions know neither regional placements nor pins, so such rings can have other voters.
+        // Votes on the next topology may be stored, so the voters of a given topology must never change.
         let most = if self.ring.regional().is_empty() && self.ring.pin().is_empty() {
             MAX_VOTERS
         } else {

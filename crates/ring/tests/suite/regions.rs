@@ -164,6 +164,6 @@ proptest! {
             }
         }
         let without = plan(Some(&pinned), all[..eu].to_vec(), partitions(32), 3).unwrap();
-        prop_assert!(without.pin().is_empty() && without.was_pinned_or_renamed());
+        prop_assert!(without.pin().is_empty());
     }
 }

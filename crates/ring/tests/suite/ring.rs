@@ -94,6 +94,23 @@ fn a_member_count_larger_than_the_input_is_rejected() {
 }
 
 #[test]
+fn a_stored_ring_with_an_empty_pin_keeps_its_bytes() {
+    let encoded = |ring: &Ring| {
+        let mut bytes = Vec::new();
+        ring.encode(&mut bytes);
+        bytes
+    };
+    let plain = encoded(&plan(None, members(3, 1), partitions(1), 3).unwrap());
+    let (head, table) = plain.split_at(plain.len() - 6);
+    let stored = [&[5], &head[1..], &[0, 0, 0], table].concat();
+    let ring = Ring::decode(&stored).unwrap();
+    assert!(ring.pin().is_empty());
+    assert_eq!(encoded(&ring), stored);
+    let next = plan(Some(&ring), members(4, 1), partitions(1), 3).unwrap();
+    assert_eq!(encoded(&next)[0], plain[0]);
+}
+
+#[test]
 fn duplicate_owners_are_rejected() {
     let mut bytes = Vec::new();
     plan(None, members(3, 1), partitions(1), 3).unwrap().encode(&mut bytes);
