@@ -90,7 +90,6 @@ fn guide() -> Vec<String> {
 #[test]
 fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
     let mut cluster = Cluster::start_with(3, &["--partitions", "64"]);
-    let format = |cluster: &Cluster| fs::read_to_string(cluster.path().join("n1/data/identity")).unwrap();
     let settle = |cluster: &Cluster| {
         let is_settled = |node| cluster.get(node, "/v1/cluster/changes").json()["changes"][0]["state"] == "settled";
         eventually("the ring to settle", || (0..cluster.count()).all(is_settled));
@@ -98,7 +97,6 @@ fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
     annulus(&cluster, "bucket declare carts --regions default=3 --ttl 24h");
     assert_eq!(cluster.put(0, "/v1/kv/carts/eve", b"bread").status, 204);
     settle(&cluster);
-    assert!(format(&cluster).starts_with("format 4"));
     let owners = cluster.get(0, "/v1/ring").json()["owners"].clone();
     let addresses: Vec<String> = (0..3).map(|node| cluster.http(node).to_owned()).collect();
     let stop = std::sync::Arc::new(AtomicBool::new(false));
@@ -138,7 +136,6 @@ fn the_guide_adds_a_region_to_a_cluster_with_data_and_load() {
     );
     let ring = cluster.get(3, "/v1/ring").json();
     assert_eq!((&ring["pin"], &ring["owners"]), (&json!(["eu"]), &owners));
-    assert!(format(&cluster).starts_with("format 6"));
     assert!(!annulus(&cluster, "status").contains("nodes without data"));
     assert_eq!(cluster.get(3, "/v1/buckets/carts").json()["ttl"], "24h");
     let read = cluster.get(3, "/v1/kv/carts/eve");

@@ -187,6 +187,8 @@ fn check_data(cluster: &Cluster, expected: &Value) {
     for (node, engine) in texts(&expected["engines"]).into_iter().enumerate() {
         let data = cluster.path().join(NODES[node]).join("data");
         assert!(data.join(format!("engine-{engine}")).is_dir());
+        let identity = fs::read_to_string(data.join("identity")).unwrap();
+        assert!(identity.starts_with("format 7\n"), "{identity}");
         for (path, answer) in members(&expected["keys"]) {
             check_answer(path, &read(cluster, node, path), answer);
         }

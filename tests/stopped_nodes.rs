@@ -92,7 +92,7 @@ fn directories_that_cannot_be_read_are_refused_with_the_cause() {
     refused(&[own.join("missing")], "is no data directory");
     refused(&[own.parent().unwrap().to_owned()], "is no data directory");
     let identity = fs::read_to_string(others.join("identity")).unwrap();
-    fs::write(others.join("identity"), identity.replace("format 4", "format 9")).unwrap();
+    fs::write(others.join("identity"), identity.replace("format 7", "format 9")).unwrap();
     refused(std::slice::from_ref(&others), "has format 9");
     fs::write(others.join("identity"), &identity).unwrap();
     fs::remove_dir_all(others.join("engine-append")).unwrap();

@@ -17,15 +17,11 @@ pub use error::DirectoryError;
 pub(crate) use identity::Identity;
 pub(crate) use space::FreeSpace;
 
-/// The format version of the data directory. Directories of other versions are rejected. [`crate::stopped`] can read older ones.
-pub const FORMAT_VERSION: u32 = 4;
+/// The format that is written. A directory gets it when it is opened, before anything else in it changes.
+pub const FORMAT_VERSION: u32 = 7;
 
-/// The format of a directory whose cluster has had a link. Versions that know only format 4 would take keys from other clusters for damaged, and
-/// delete them.
-pub const LINKED_FORMAT: u32 = 5;
-
-/// The format of a directory whose ring has had a pin, or has renamed a region. Versions that know only earlier formats cannot read that ring.
-pub const PINNED_FORMAT: u32 = 6;
+/// The oldest format that a node can start with. Its records are read as they are. [`crate::stopped`] also reads format 3.
+const OLDEST_TO_START: u32 = 4;
 
 const IDENTITY_FILE: &str = "identity";
 const ENGINE_PREFIX: &str = "engine-";
@@ -121,15 +117,14 @@ pub struct DataDirectory {
     node: String,
     cluster: Option<String>,
     copies: Option<u8>,
-    format: u32,
     _lock: File,
 }
 
 impl DataDirectory {
-    /// Locks the directory for this process. Creates it if it does not exist.
+    /// Locks the directory for this process. Creates it if it does not exist, and raises an older format to [`FORMAT_VERSION`].
     ///
     /// # Errors
-    /// If another process uses it, or if it belongs to another node or has another format; see [`DirectoryError`].
+    /// If another process uses it, or if it belongs to another node or has a format that no node can start with; see [`DirectoryError`].
     ///
     /// # Panics
     /// If the name is empty or contains a line break. Callers must validate names.
@@ -143,7 +138,6 @@ impl DataDirectory {
             node: node.to_owned(),
             cluster: None,
             copies: None,
-            format: FORMAT_VERSION,
             _lock: lock,
         };
         match Identity::read(path)? {
@@ -158,7 +152,9 @@ impl DataDirectory {
             Some(identity) => {
                 directory.cluster = identity.cluster;
                 directory.copies = identity.copies;
-                directory.format = identity.format;
+                if identity.format < FORMAT_VERSION {
+                    directory.write_identity()?;
+                }
             }
         }
         Ok(directory)
@@ -311,30 +307,6 @@ impl DataDirectory {
         self.write_identity().inspect_err(|_| self.copies = before)
     }
 
-    /// Raises the format to [`LINKED_FORMAT`], durably.
-    ///
-    /// # Errors
-    /// If the identity file cannot be written.
-    pub fn note_links(&mut self) -> Result<(), DirectoryError> {
-        self.raise_format(LINKED_FORMAT)
-    }
-
-    /// Raises the format to [`PINNED_FORMAT`], durably.
-    ///
-    /// # Errors
-    /// If the identity file cannot be written.
-    pub fn note_pin(&mut self) -> Result<(), DirectoryError> {
-        self.raise_format(PINNED_FORMAT)
-    }
-
-    fn raise_format(&mut self, format: u32) -> Result<(), DirectoryError> {
-        if self.format >= format {
-            return Ok(());
-        }
-        let before = std::mem::replace(&mut self.format, format);
-        self.write_identity().inspect_err(|_| self.format = before)
-    }
-
     /// Renames the directory of a damaged engine, so that the node can start with an empty one. Deletes nothing. Returns the new
     /// path.
     ///
@@ -382,7 +354,7 @@ impl DataDirectory {
 
     fn write_identity(&self) -> Result<(), DirectoryError> {
         self.place.check()?;
-        let mut text = format!("format {}\nnode {}\n", self.format, self.node);
+        let mut text = format!("format {FORMAT_VERSION}\nnode {}\n", self.node);
         if let Some(cluster) = &self.cluster {
             text += &format!("cluster {cluster}\n");
         }
@@ -547,9 +519,9 @@ mod tests {
     fn other_formats_and_garbage_are_rejected() {
         let place = tempfile::tempdir().unwrap();
         let identity = place.path().join("identity");
-        fs::write(&identity, "format 7\nsoul n1\n").unwrap();
+        fs::write(&identity, "format 8\nsoul n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
-        assert!(matches!(error, DirectoryError::NewerFormat { found: 7, .. }), "{error}");
+        assert!(matches!(error, DirectoryError::NewerFormat { found: 8, .. }), "{error}");
         fs::write(&identity, "format 3\nnode n1\n").unwrap();
         let error = DataDirectory::open(place.path(), "n1").unwrap_err();
         assert!(matches!(error, DirectoryError::OlderFormat { found: 3, .. }), "{error}");
@@ -557,6 +529,22 @@ mod tests {
             fs::write(&identity, garbage).unwrap();
             let error = DataDirectory::open(place.path(), "n1").unwrap_err();
             assert!(matches!(error, DirectoryError::Unreadable { .. }), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_older_format_is_raised_only_by_its_own_node() {
+        for format in OLDEST_TO_START..FORMAT_VERSION {
+            let place = tempfile::tempdir().unwrap();
+            let identity = place.path().join("identity");
+            let text = |format| format!("format {format}\nnode n1\ncluster c1\ncopies 2\n");
+            fs::write(&identity, text(format)).unwrap();
+            // A start has died while it raised the format.
+            fs::write(place.path().join("identity.new"), "form").unwrap();
+            DataDirectory::open(place.path(), "n2").unwrap_err();
+            assert_eq!(fs::read_to_string(&identity).unwrap(), text(format));
+            DataDirectory::open(place.path(), "n1").unwrap();
+            assert_eq!(fs::read_to_string(&identity).unwrap(), text(7));
         }
     }
 

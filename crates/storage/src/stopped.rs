@@ -1,6 +1,6 @@
 //! Reads the data of stopped nodes, and joins it like replicas do: deleted keys stay deleted, and concurrent values stay siblings.
 //!
-//! No node depends on this. It is the way out of a cluster whose nodes cannot start any more, and the way up from an older format.
+//! No node depends on this. It is the way out of a cluster whose nodes cannot start any more, and the way up from format 3.
 
 mod directory;
 pub mod format_3;

@@ -17,7 +17,7 @@ use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, Placement, Regions, Ring, Shape, Topology};
 use annulus_storage::{
     Engine,
-    directory::{DirectoryError, FORMAT_VERSION},
+    directory::DirectoryError,
     stopped::{self, JoinedKey, JoinedKeys, StoppedDirectory, StoppedNode, format_3},
 };
 use bytes::Bytes;
@@ -133,7 +133,7 @@ impl Disks {
     }
 }
 
-/// Copies the engines into this folder, and opens the copies. Converts older formats, for which the whole cluster must be known.
+/// Copies the engines into this folder, and opens the copies. Converts format 3, for which the whole cluster must be known.
 fn open_copies(
     directories: &[StoppedDirectory],
     folder: &Path,
@@ -154,7 +154,7 @@ fn open_copies(
     let mut nodes = Vec::new();
     for (mut engine, directory) in engines.into_iter().zip(directories) {
         let flawed = |error| format!("{}: {error}", directory.path().display());
-        if directory.format() < FORMAT_VERSION {
+        if directory.format() == 3 {
             format_3::convert(&mut *engine, &|bucket| cluster.config(bucket).0).map_err(flawed)?;
         }
         let node = StoppedNode::open(engine).map_err(flawed)?;
@@ -321,7 +321,7 @@ impl Cluster {
     fn learn(&mut self, engine: &dyn Engine, format: u32) -> Result<(), String> {
         let named = |name| stopped::named(engine, name).map_err(|error| error.to_string());
         if let Some(ring) = named("ring")? {
-            let ring = if format < FORMAT_VERSION {
+            let ring = if format == 3 {
                 KnownRing::decode_format_3(&ring, named("members")?.unwrap_or_default())?
             } else {
                 KnownRing::of(&Topology::decode(&ring).map_err(|error| error.to_string())?)

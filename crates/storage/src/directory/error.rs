@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::{FORMAT_VERSION, PINNED_FORMAT};
+use super::{FORMAT_VERSION, OLDEST_TO_START};
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum DirectoryError {
     /// It was written by a newer version.
     #[error(
         "the data directory {path} has format {found}, but this version of annulus reads only formats \
-         {FORMAT_VERSION} to {PINNED_FORMAT}; use a newer version"
+         {OLDEST_TO_START} to {FORMAT_VERSION}; use a newer version"
     )]
     NewerFormat {
         /// The directory.
@@ -50,9 +50,9 @@ pub enum DirectoryError {
         /// Its format.
         found: u32,
     },
-    /// It was written by an older version.
+    /// Its format is too old to start a node with.
     #[error(
-        "the data directory {path} has format {found}, but this version of annulus needs format {FORMAT_VERSION}. Stop all nodes, save \
+        "the data directory {path} has format {found}, but this version of annulus needs format {OLDEST_TO_START} or later. Stop all nodes, save \
          their data with `annulus export FILE --archive --data-dir DIR --data-dir DIR…`, start with new directories, and run `annulus \
          import FILE`"
     )]
@@ -64,7 +64,7 @@ pub enum DirectoryError {
     },
     /// It has a format that cannot even be read while the node is stopped.
     #[error(
-        "the data directory {path} has format {found}, and this version of annulus reads formats 3 to {PINNED_FORMAT}"
+        "the data directory {path} has format {found}, and this version of annulus reads formats 3 to {FORMAT_VERSION}"
     )]
     UnknownFormat {
         /// The directory.

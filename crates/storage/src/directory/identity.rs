@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::{DirectoryError, FORMAT_VERSION, IDENTITY_FILE, PINNED_FORMAT, io_error};
+use super::{DirectoryError, FORMAT_VERSION, IDENTITY_FILE, OLDEST_TO_START, io_error};
 
 /// The identity file: one "name value" per line. Unknown names are ignored, as newer versions may add some.
 #[derive(Debug)]
@@ -34,8 +34,8 @@ impl Identity {
         };
         let (path, found) = (directory.to_owned(), identity.format);
         match found {
-            FORMAT_VERSION..=PINNED_FORMAT => Ok(Some(identity)),
-            ..FORMAT_VERSION => Err(DirectoryError::OlderFormat { path, found }),
+            OLDEST_TO_START..=FORMAT_VERSION => Ok(Some(identity)),
+            ..OLDEST_TO_START => Err(DirectoryError::OlderFormat { path, found }),
             _ => Err(DirectoryError::NewerFormat { path, found }),
         }
     }
@@ -51,7 +51,7 @@ impl Identity {
         let format = format
             .parse()
             .map_err(|_| format!("\"{format}\" is not a format number"))?;
-        if format > PINNED_FORMAT {
+        if format > FORMAT_VERSION {
             return Ok(Identity {
                 format,
                 node: String::new(),

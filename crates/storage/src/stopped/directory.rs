@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::directory::{DirectoryError, Identity, PINNED_FORMAT, engines_in, holder_of, io_error};
+use crate::directory::{DirectoryError, FORMAT_VERSION, Identity, engines_in, holder_of, io_error};
 
 /// The oldest format that can be read.
 const OLDEST_FORMAT: u32 = 3;
@@ -29,7 +29,7 @@ impl StoppedDirectory {
     pub fn open(path: &Path) -> Result<StoppedDirectory, DirectoryError> {
         let identity = Identity::read_any(path)?.ok_or_else(|| DirectoryError::Missing { path: path.to_owned() })?;
         match identity.format {
-            OLDEST_FORMAT..=PINNED_FORMAT => {}
+            OLDEST_FORMAT..=FORMAT_VERSION => {}
             found => {
                 return Err(DirectoryError::UnknownFormat {
                     path: path.to_owned(),
