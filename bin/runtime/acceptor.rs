@@ -291,7 +291,7 @@ impl Acceptor {
         } = greeted;
         let frames = match distance {
             Some(_) => Unpacker::packed(frames),
-            _ => Unpacker::plain(frames),
+            None => Unpacker::plain(frames),
         };
         let from = hello.record.id();
         let (keep_open, replaced) = oneshot::channel();

@@ -6,8 +6,7 @@ use std::time::Duration;
 use annulus_causality::DecodeError;
 use annulus_client::{Cause, Client, Consumer, Error};
 use annulus_coordinator::{
-    ACCEPT_PACKED, FOLLOW_MEDIA_TYPE, Followed, Inventory, PROTOCOL, SourceAnswer, SourceCredentials, SourceRequest,
-    UPGRADE_STEP,
+    FOLLOW_MEDIA_TYPE, Followed, Inventory, PROTOCOL, SourceAnswer, SourceCredentials, SourceRequest, UPGRADE_STEP,
 };
 use annulus_node::{Call, Input};
 use tokio::task::JoinSet;
@@ -20,9 +19,6 @@ const SILENCE: Duration = Duration::from_secs(8);
 const MAX_CLIENTS: usize = 256;
 /// At most so much of what another cluster says is repeated to operators.
 const SHOWN_CHARACTERS: usize = 400;
-
-/// What a link sends, and what it accepts.
-const MEDIA_TYPES: (&str, &str) = (FOLLOW_MEDIA_TYPE, ACCEPT_PACKED);
 
 const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
 
@@ -88,7 +84,7 @@ async fn send(client: &Client, request: SourceRequest) -> Result<SourceAnswer, S
             let body = client
                 .follow_as_link(
                     Some(request.bucket.as_str()),
-                    MEDIA_TYPES,
+                    FOLLOW_MEDIA_TYPE,
                     request.encode().into(),
                     SILENCE,
                 )
@@ -98,7 +94,7 @@ async fn send(client: &Client, request: SourceRequest) -> Result<SourceAnswer, S
         }
         SourceRequest::Inventory(request) => {
             let body = client
-                .follow_as_link(None, MEDIA_TYPES, request.encode().into(), SILENCE)
+                .follow_as_link(None, FOLLOW_MEDIA_TYPE, request.encode().into(), SILENCE)
                 .await;
             // A link that leaves gets no inventory. That is an error here, but nobody waits for it.
             let inventory = Inventory::decode(body.map_err(|error| reason(&error))?);

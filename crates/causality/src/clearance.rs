@@ -41,7 +41,7 @@ impl Clearance {
         Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
     }
 
-    /// The clearance of a stored version. A copy in data format 5 is not guarded, and may be added to any total.
+    /// The clearance of a stored version. A stored copy without [`GUARDED`] may be added to any total.
     fn of_stored(version: &Version) -> Clearance {
         let mut clearance = Clearance::written_in(version);
         if !clearance.0.remove(GUARDED) && version.birth().is_some() && version.is_unknown_copy() {

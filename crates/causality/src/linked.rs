@@ -153,7 +153,7 @@ impl Object {
                 object.replaced.get_or_insert_default().pass_on(birth);
             } else if is_new || is_revived || is_recleared {
                 version.birth = Some(Box::new(birth));
-                // A deduction that was stored in data format 5 may name no origin.
+                // A stored deduction may name no origin.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
                 let dot = next_dot();
                 dots.insert(dot);

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use annulus_api::{ALL_BUCKETS, Link, LinkSettings, Links};
 use bytes::{Bytes, BytesMut};
-use http::{
-    HeaderMap, HeaderValue, Method,
-    header::{ACCEPT, CONTENT_TYPE},
-};
+use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
 
 use crate::{
@@ -134,7 +131,7 @@ impl Client {
     pub async fn follow_as_link(
         &self,
         bucket: Option<&str>,
-        (media_type, accept): (&'static str, &'static str),
+        media_type: &'static str,
         body: Bytes,
         silence: Duration,
     ) -> Result<Bytes, Error> {
@@ -144,10 +141,7 @@ impl Client {
         let path = bucket.map_or("/v1/follow".to_owned(), |bucket| format!("/v1/follow/{bucket}"));
         let call = Call {
             kind: Kind::Stream,
-            headers: HeaderMap::from_iter([
-                (CONTENT_TYPE, HeaderValue::from_static(media_type)),
-                (ACCEPT, HeaderValue::from_static(accept)),
-            ]),
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]),
             body,
             ..call(operation, Method::POST, path)
         };

@@ -51,7 +51,7 @@ pub struct FeedPosition {
 /// After a change between `siblings` and `lww`, a key with siblings shows other values, although no log names a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiblingsSeen {
-    /// It does not matter, as for links, counters, sets and maps. Or the token does not say, because it is as old as data format 5.
+    /// It does not matter, as for links, counters, sets and maps. Or a token that a client has kept lacks this field.
     Untracked,
     /// The client has got no such key.
     None,

@@ -1,4 +1,4 @@
-//! Encodings of the fields that the binary bodies for links and for backups share.  Backups store them, so they never change.
+//! Encodings of the fields that the binary bodies for links and for backups share. Backups store them, so they never change.
 
 use annulus_causality::{ConflictPolicy, DecodeError, Reader, put_bytes, put_u8, put_varint};
 use annulus_ring::Key;

@@ -60,7 +60,7 @@ pub use link::{
     Covers, LINK_CONSUMER_PREFIX, Link, LinkCounts, LinkName, LinkOrder, LinkRequest, LinkRole, LinkSpec, LinkState,
     LinkTask, LinkView, MAX_SOURCE_ADDRESSES, SourceCredentials, Verified,
 };
-pub use packed::{ACCEPT_PACKED, pack};
+pub use packed::pack;
 pub use patch::{BucketPatch, Patch};
 pub use protocol::{PROTOCOL, UPGRADE_STEP};
 pub use quorum::{PerOwner, Quorum, Tally, Verdict};

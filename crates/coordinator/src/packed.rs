@@ -5,9 +5,6 @@
 use annulus_causality::{DecodeError, Reader, put_varint};
 use bytes::Bytes;
 
-/// The `Accept` header of a link that can read what [`pack`] makes.
-pub const ACCEPT_PACKED: &str = "application/vnd.annulus.follow; compression=lz4";
-
 /// The length of the original body follows, and then one block of LZ4.
 const HEADER: &[u8] = b"annulus-follow-lz4";
 /// Shorter bodies would shrink by less than the headers of their response.

@@ -162,7 +162,7 @@ pub struct Options {
     pub timeout: Option<Duration>,
     /// The lifetime of a new value, or of a counter's window. [`FOREVER`] overrides the default of a bucket.
     pub ttl: Option<Duration>,
-    /// When exactly it expires, in milliseconds since 1970. `ttl` then has the time that is left.
+    /// When exactly it expires, in milliseconds since 1970. It overrides `ttl`.
     pub expires: Option<u64>,
     /// `?stale=true`: the nearest copy answers a read alone.
     pub is_stale: bool,

@@ -226,7 +226,7 @@ impl Session {
         content
     }
 
-    /// Decodes a token that [`Session::seal`]  created in this cluster.
+    /// Decodes a compact or a plain token of this cluster.
     ///
     /// # Errors
     /// See [`TokenError`].
@@ -299,7 +299,7 @@ fn read_compact(reader: &mut Reader) -> Option<Session> {
     Some(Session { partitions, forgotten })
 }
 
-/// Reads the tokens that clients have kept since data format 4.
+/// Reads a plain token. Nodes write none, but clients may have kept one.
 fn read_plain(reader: &mut Reader) -> Option<Session> {
     let mut session = Session::default();
     while !reader.is_empty() {

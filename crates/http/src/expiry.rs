@@ -66,11 +66,11 @@ impl Expiry {
     /// Like [`Expiry::add_to`], but a value whose time has passed expires at once.
     pub(crate) fn add_anyway(self, options: Options) -> Options {
         let (ttl, expires) = match self {
-            Expiry::After(ttl) => (ttl, None),
-            Expiry::At(time) => (Duration::from_millis(time.saturating_sub(now()).max(1)), Some(time)),
+            Expiry::After(ttl) => (Some(ttl), None),
+            Expiry::At(time) => (None, Some(time)),
         };
         Options {
-            ttl: Some(ttl),
+            ttl,
             expires,
             ..options
         }

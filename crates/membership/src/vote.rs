@@ -90,7 +90,7 @@ impl Vote {
         blake3::derive_key(domain, &encoded)
     }
 
-    /// Appends the encoding. It contains the founders' secrets.
+    /// Appends the encoding. It contains the founders' secrets. The cluster's ID and key are hashed from it, so a vote has one encoding for ever.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let has_machines = self.founders.iter().any(|founder| founder.member.machine.is_some());
         put_u8(out, if has_machines { FORMAT_WITH_MACHINES } else { FORMAT });

@@ -3,8 +3,8 @@
 //! The dialler sends [`MAGIC`] and a frame with its [`Hello`]. The acceptor answers with [`MAGIC`] and a frame with its own
 //! [`Hello`]. If it rejects the dialler, it answers with [`Refused`] instead and closes the connection.
 //!
-//! A hello begins with the oldest and the newest protocol of its sender, which are both [`PROTOCOL`]. That beginning and the encoding
-//! of a refusal never change, so that nodes of any two protocols can tell their operators why they do not connect.
+//! A hello begins with [`PROTOCOL`], twice. Only the second number is read. That beginning and the encoding of a refusal never
+//! change, so that nodes of any two protocols can tell their operators why they do not connect.
 
 use annulus_causality::{DecodeError, Reader, put_bytes, put_u8, put_varint};
 use annulus_coordinator::{PROTOCOL, UPGRADE_STEP};
@@ -103,7 +103,11 @@ impl Opening {
         let mut reader = Reader::new(payload);
         match reader.u8("opening")? {
             HELLO => match (reader.varint("protocol")?, reader.varint("protocol")?) {
-                (_, PROTOCOL) => Ok(Self::Hello(Hello::decode(&mut reader)?)),
+                (_, PROTOCOL) => {
+                    let hello = Hello::decode(&mut reader)?;
+                    reader.finish("hello")?;
+                    Ok(Self::Hello(hello))
+                }
                 (_, theirs) => Err(HandshakeError::OtherProtocol { theirs }),
             },
             REFUSED => {

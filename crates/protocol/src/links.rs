@@ -241,7 +241,7 @@ pub struct KnownSource {
 /// Whether a source takes writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SourceRole {
-    /// It does not answer, or does not say.
+    /// It has not answered.
     #[default]
     Unknown,
     /// It does.

@@ -78,10 +78,9 @@ pub struct Delta {
 }
 
 /// Why a [`Delta`] was made. The receiver's log notes that for change feeds and backups.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeltaKind {
     /// A client has written or deleted.
-    #[default]
     Write,
     /// It merges the key from a linked cluster. Change feeds get an event only if that changes something.
     Merge,
@@ -525,7 +524,7 @@ pub enum Message {
         durable: Witnessed,
         /// The last batch in the sender's log that is on disk, in any incarnation; 0 if the sender does not know.
         synced: u64,
-        /// The sender's epoch; 0 if it does not say.
+        /// The sender's epoch.
         epoch: u64,
         /// The hashes.
         ranges: Vec<ClockRange>,

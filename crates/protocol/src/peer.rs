@@ -70,9 +70,8 @@ pub struct PeerForward {
     pub identity: Option<Box<WriteIdentity>>,
     /// The request.
     pub request: KeyRequest,
-    /// The [version](crate::BucketRecord::version) that the sender has used for the request, or 0 if it knows none. `None` if the sender does not
-    /// say.
-    pub declared: Option<u64>,
+    /// The [version](crate::BucketRecord::version) that the sender has used for the request, or 0 if it knows none.
+    pub declared: u64,
     /// Whether the answer should have the coordinator's steps.
     pub is_explained: bool,
 }

@@ -311,8 +311,7 @@ impl Plan {
 
     /// Turns the first fault of the `usual` kind into a rarer one.
     fn vary_loss(&mut self, usual: &str, fault: &str) {
-        let first = self.faults.iter().position(|fault| fault.fault == fault_named(usual));
-        if let Some(first) = first {
+        if let Some(first) = self.faults.iter().position(|fault| fault.fault == fault_named(usual)) {
             let planned = &mut self.faults[first];
             planned.fault = fault_named(fault);
             planned.lasts = faults::ALL[planned.fault].least();

@@ -129,7 +129,7 @@ impl Sides<'_> {
         for stray in only_here.iter().filter(|stray| self.there.has_withdrawn(stray.birth)) {
             decided.marks.keep(stray.version.0);
         }
-        // A cluster with data of format 5 may have removed deductions as if they were expired values.
+        // Stored data may lack a deduction that was removed like an expired value.
         let applies_here = |birth: Birth| {
             let deleted = self
                 .live_there()

@@ -199,7 +199,7 @@ proptest! {
             naive.entry(*partition).or_default().union(seen);
             prop_assert_eq!(&Session::open(&KEY, &session.seal(&KEY)), &Ok(session.clone()));
         }
-        // The form that clients have kept since data format 4.
+        // Nodes write no plain tokens, but clients may have kept one.
         let mut plain = Vec::new();
         for (partition, dots) in session.partitions() {
             plain.push(partition.placement.number());

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use annulus_causality::DecodeError;
 use annulus_coordinator::{
-    ACCEPT_PACKED, Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, PROTOCOL, Request, UPGRADE_STEP, pack,
+    Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, PROTOCOL, Request, UPGRADE_STEP, pack,
 };
 use annulus_ring::Bucket;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub(crate) async fn inventory<S: Service>(connection: &Rc<Connection<S>>, head: 
     let (body, _held) = body.read(MAX_REQUEST_BYTES, &connection.server.gate).await?;
     let request = InventoryRequest::decode(body).map_err(unknown_request)?;
     match connection.ask(Request::Inventory(Box::new(request))).await? {
-        Answer::Inventory(inventory) => Ok(respond(as_accepted(&head, inventory.encode()))),
+        Answer::Inventory(inventory) => Ok(respond(pack(inventory.encode()).into())),
         Answer::Dropped => Ok(response::new(StatusCode::NO_CONTENT, Body::empty())),
         _ => Err(unexpected()),
     }
@@ -60,7 +60,7 @@ pub(crate) async fn page<S: Service>(
     server
         .metrics
         .feed_events(followed.page.as_ref().map_or(0, |page| page.keys.len()));
-    Ok(respond(memory.hold(as_accepted(&head, followed.encode()))))
+    Ok(respond(memory.hold(pack(followed.encode()).into())))
 }
 
 fn unknown_request(error: DecodeError) -> Problem {
@@ -68,19 +68,6 @@ fn unknown_request(error: DecodeError) -> Problem {
         "it is no request of a link of protocol {PROTOCOL} ({error}); linked clusters must run the same version; {UPGRADE_STEP}; programs read /v1/changes/{{bucket}} instead"
     );
     invalid("body", &detail)
-}
-
-fn as_accepted(head: &Parts, body: Vec<u8>) -> Bytes {
-    // A proxy may write the header with other spaces or letters, or join it with others.
-    let plain = |text: &str| text.replace([' ', '\t'], "").to_ascii_lowercase();
-    let mut accepted = head
-        .headers
-        .get_all(header::ACCEPT)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|list| list.split(','));
-    let accepts_packed = accepted.any(|kind| plain(kind) == plain(ACCEPT_PACKED));
-    if accepts_packed { pack(body) } else { body }.into()
 }
 
 fn respond(body: Bytes) -> Response {

@@ -33,7 +33,7 @@ impl Record for AccessRecord {
         request,
         record: Box::new(record),
     };
-    const CONCERNS_ALL_NODES: bool = true;
+    const WAITS_FOR_NODES_OUTSIDE_RING: bool = true;
 
     fn name(&self) -> AccessName {
         match self {

@@ -19,7 +19,7 @@ const PLACED: &str = "placed";
 const AUTHORED: &str = "authored";
 const LACKING: &str = "lacking-keys";
 
-/// Format 6 has these tables twice: with all fields under the second name, and with fewer under the first.
+/// Formats 5 and 6 may have these tables twice: with all fields under the second name, and with fewer under the first.
 const TWICE: [(&str, &str); 2] = [(LinkRecord::STORED_AS, "links-11"), (PROGRESS, "link-progress-11")];
 
 /// Does nothing if the records are converted already.

@@ -21,7 +21,7 @@ impl Record for LinkRecord {
         request,
         record: Box::new(record),
     };
-    const CONCERNS_ALL_NODES: bool = true;
+    const WAITS_FOR_NODES_OUTSIDE_RING: bool = true;
 
     fn name(&self) -> LinkName {
         self.name.clone()
@@ -61,6 +61,7 @@ impl Record for LinkRecord {
     }
 }
 
+/// Whether the record lacks `role_since`. Only stored records can.
 fn is_short(record: &LinkRecord) -> bool {
     record.link.as_ref().is_some_and(|link| link.role_since == 0)
 }

@@ -25,7 +25,7 @@ pub(crate) trait Record: Clone {
     /// Asks a peer to store a record, and to confirm that under a request's number.
     const DECLARE: fn(u64, Self) -> Message;
     /// Whether a change also waits for the nodes outside the ring.
-    const CONCERNS_ALL_NODES: bool = false;
+    const WAITS_FOR_NODES_OUTSIDE_RING: bool = false;
 
     fn name(&self) -> Self::Name;
 

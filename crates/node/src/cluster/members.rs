@@ -102,7 +102,7 @@ impl Cluster {
         nodes.filter(|node| self.is_reachable(*node))
     }
 
-    /// The [reachable nodes](Cluster::reachable_nodes) without this one.
+    /// All reachable peers, also those outside the ring.
     pub(crate) fn reachable_others(&self) -> BTreeSet<NodeId> {
         self.reachable_nodes().filter(|node| *node != self.me).collect()
     }

@@ -178,8 +178,8 @@ impl Cluster {
             return;
         }
         let here = self.region_of(self.me);
-        let peers = self.reachable_peers().into_iter();
-        let others: Vec<NodeId> = peers.filter(|peer| self.region_of(*peer) != here).collect();
+        let mut others = self.reachable_peers();
+        others.retain(|peer| self.region_of(*peer) != here);
         let is_known = |peer: NodeId| self.is_quiet(peer) && self.round_trips.to(peer).is_some();
         for peer in others.iter().filter(|peer| !is_known(**peer)) {
             outbox.send(*peer, Message::Echo { sent: now });

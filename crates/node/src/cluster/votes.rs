@@ -157,7 +157,7 @@ impl Cluster {
                 }
                 _ => {
                     let text = format!(
-                        "{} proposed an invalid change of the ring, which was ignored. ",
+                        "{} proposed an invalid change of the ring, which was ignored.",
                         self.name_of(from)
                     );
                     outbox.warn_once("proposal", text);

@@ -449,7 +449,7 @@ fn why_keys_prevent(control: &Control<'_>, check: &EmptyCheck) -> &'static str {
              what they name; for the other kind, declare another bucket, and copy the keys with `annulus bucket copy`"
         }
         Some(_) if keeps_number => {
-            "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it ; a \
+            "while it has keys, `conflicts` can change only between `siblings` and `lww`, and only if the request names it; a \
              declaration without `conflicts` means `siblings`; PATCH and `annulus bucket set` change only what they name"
         }
         Some(_) if present.is_strong() && !present.is_definable() => {

@@ -22,7 +22,7 @@ pub(crate) fn merge_records<R: Record>(control: &mut Control<'_>, records: Vec<R
 
 /// Stores a record here, and asks all peers that can be reached to do so too. Returns these peers.
 pub(super) fn publish<R: Record>(control: &mut Control<'_>, request: u64, record: &R) -> BTreeSet<NodeId> {
-    let peers = if R::CONCERNS_ALL_NODES {
+    let peers = if R::WAITS_FOR_NODES_OUTSIDE_RING {
         control.cluster.reachable_others()
     } else {
         control.cluster.reachable_peers()

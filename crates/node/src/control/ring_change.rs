@@ -4,7 +4,7 @@
 //! present one and finished their work in it.
 
 mod attempt;
-pub(crate) mod awaited;
+mod awaited;
 mod backoff;
 mod founding;
 mod machines;

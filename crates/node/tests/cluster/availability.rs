@@ -325,3 +325,13 @@ fn the_answer_says_if_a_dark_region_harms_only_undeclared_buckets() {
     let said = availability(&mut world, id("n1"));
     assert!(said.summary.contains("only undeclared buckets"), "{said:?}");
 }
+
+#[test]
+fn a_node_that_sends_no_report_counts_but_is_named() {
+    let mut world = World::formed(3);
+    world.advance(5 * SECOND);
+    world.watch.deaf.push((id("n3"), "Inspect"));
+    let said = availability(&mut world, id("n1"));
+    assert!(said.is_readable && said.is_writable && said.copies_missing == 0);
+    assert!(said.caveats[0].contains("on n3 is not fully known"), "{said:?}");
+}

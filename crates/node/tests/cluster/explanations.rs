@@ -387,3 +387,17 @@ fn a_backup_needs_attention_while_it_makes_no_points() {
     renew(&mut world);
     assert!(!is_stopped_after(&mut world, 10));
 }
+
+#[test]
+fn the_overview_says_that_versions_differ() {
+    let mut world = World::with(3, |settings| {
+        if settings.name.as_str() == "n3" {
+            settings.version = "other".to_owned();
+        }
+    });
+    let kinds = kinds(&overview(&mut world, "n1"));
+    assert!(
+        matches!(&kinds[..], [kind] if kind.starts_with("versions-differ")),
+        "{kinds:?}"
+    );
+}

@@ -509,7 +509,7 @@ fn a_forwarded_request_without_a_deadline_ends_after_its_timeout() {
         deadline: never,
         identity: None,
         request,
-        declared: None,
+        declared: 0,
         is_explained: false,
     };
     world.watch.lose.push("Read");

@@ -70,7 +70,7 @@ fn forward_of(origin: NodeId, number: u64, key: &str) -> Message {
         deadline: Instant::from_nanos(60_000_000_000),
         identity,
         request,
-        declared: None,
+        declared: 0,
         is_explained: false,
     }))
 }

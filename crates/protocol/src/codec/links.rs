@@ -169,7 +169,7 @@ wire_enum!(LinkPosition {
 
 wire_struct!(SourceCredentials { token, authority });
 
-/// Two names.
+/// The names of the bucket and of the source's bucket.
 impl Wire for Covers {
     fn put(&self, out: &mut Vec<u8>) {
         put_bytes(out, self.bucket().as_bytes());

@@ -7,10 +7,10 @@ use super::value::Wire;
 use crate::links::{ClusterProgress, LinkProgress, LinkRecord};
 use crate::message::BucketRecord;
 
-/// The first byte of a record of links. All its fields follow, as in a message.
+/// The first byte of a stored link or of its progress. All fields follow, as in a message.
 const WHOLE: u8 = 11;
 
-/// The first byte of such a record in data format 5, which lacks the last fields.
+/// The first byte of a record that lacks the last fields. Data formats 5 and 6 have these.
 const SHORT: u8 = 10;
 
 macro_rules! stored {

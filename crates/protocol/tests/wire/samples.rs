@@ -200,7 +200,7 @@ fn forward() -> Message {
             })),
             idempotency: Some(Box::new(crate::groups::IDEMPOTENCY)),
         },
-        declared: Some((1_790_000_000_000 << 16) | 1),
+        declared: (1_790_000_000_000 << 16) | 1,
         is_explained: true,
     }))
 }

@@ -606,7 +606,7 @@ fn requests() -> impl Strategy<Value = Message> {
                     deadline,
                     identity,
                     request,
-                    declared: Some(u64::from(attempt)),
+                    declared: u64::from(attempt),
                     is_explained: attempt % 2 == 0,
                 }))
             ),

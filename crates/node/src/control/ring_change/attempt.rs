@@ -96,14 +96,9 @@ impl Obstacle {
                 cluster.names_of(away)
             ),
         };
-        let command = if cluster.reaches_majority_of_voters() {
-            "remove --lost"
-        } else {
-            "recover"
-        };
         format!(
             "{why}; start all nodes that are down, and let them catch up; only if nodes that are down will never \
-             return, name them all in one `annulus ring {command}`"
+             return, name them all in one `annulus ring remove --lost`"
         )
     }
 }

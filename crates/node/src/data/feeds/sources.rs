@@ -60,7 +60,7 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         }
         let rule = match position.siblings {
             SiblingsSeen::By(rule) => Some(rule),
-            // The token is as old as data format 5, in which a bucket with keys has never changed its rule.
+            // A token without this field was made while the bucket had its first rule.
             SiblingsSeen::Untracked if work.request.values.are_shown() => catalog.first_conflicts(&work.request.bucket),
             SiblingsSeen::Untracked | SiblingsSeen::None => None,
         };

@@ -91,8 +91,7 @@ impl Cutoff {
 impl Forgetting {
     pub(crate) fn next_deadline(&self, store: &Store, catalog: &Catalog) -> Option<Instant> {
         // A cluster that is only a source has such records only after a loss.
-        let may_have_records =
-            catalog.links().has_had_any() || (store.has_been_linked(catalog) && store.losses().last > 0);
+        let may_have_records = catalog.links().has_had_any() || (store.has_had_followers() && store.losses().last > 0);
         may_have_records.then_some(self.next_round)
     }
 

@@ -279,7 +279,7 @@ impl Requests {
             deadline: cluster.deadline_for_peer(next, deadline),
             identity: work.identity.clone(),
             request: work.request.clone(),
-            declared: Some(work.declared),
+            declared: work.declared,
             is_explained: cx.outbox.recorder.is_traced(id),
         }));
         cx.outbox.send(next, message);

@@ -67,8 +67,8 @@ impl Requests {
             // The sender asks another owner at once.
             return answer_attempt(cx.outbox, id, attempt, None);
         }
-        let senders_version = declared.map(|declared| declared.cmp(&cx.catalog.declared_version(&request.bucket)));
-        if senders_version == Some(Ordering::Less) {
+        let senders_version = declared.cmp(&cx.catalog.declared_version(&request.bucket));
+        if senders_version == Ordering::Less {
             cx.catalog.send_declaration(cx.outbox, from, &request.bucket);
             let bucket = request.bucket.as_str();
             let reason = format!("bucket {bucket} has a new declaration; try again");
@@ -83,7 +83,7 @@ impl Requests {
         }
         let has_declaration = || match senders_version {
             // This node might acknowledge a write with a lower `w`.
-            Some(Ordering::Greater) => Err(Failure::NotReady {
+            Ordering::Greater => Err(Failure::NotReady {
                 reason: format!(
                     "it lacks the latest declaration of bucket {}; try again",
                     request.bucket

@@ -130,11 +130,8 @@ impl Store {
             } else if self.is_recovering(partition) && self.confirmation.is_confirmed(partition) {
                 // There was no other owner to catch up with before. Now there may be one.
                 self.unconfirm(cluster, partition);
-            } else if taken_over.binary_search(&partition).is_ok() {
+            } else if taken_over.binary_search(&partition).is_ok() || inherits(partition) {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
-                self.take_back(cluster, partition);
-            } else if inherits(partition) {
-                // Owners that leave may have taken writes until they knew this epoch (ADR 22).
                 self.take_back(cluster, partition);
             }
         }

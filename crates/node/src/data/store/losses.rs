@@ -190,14 +190,14 @@ impl Store {
         Reach(brought.chain([(own, own_ms)]).collect())
     }
 
-    /// Saves looking through all consumers in each round.
+    /// Remembers that the cluster has had a follower, so that later rounds need not search the consumers.
     pub(crate) fn note_followers(&mut self, catalog: &Catalog) {
         self.losses.is_followed = self.losses.is_followed || catalog.has_had_followers();
     }
 
-    /// Whether keys may remember something of other clusters.
-    pub(crate) fn has_been_linked(&self, catalog: &Catalog) -> bool {
-        self.losses.is_followed || catalog.links().has_had_any()
+    /// Whether another cluster has ever followed this one.
+    pub(crate) fn has_had_followers(&self) -> bool {
+        self.losses.is_followed
     }
 
     /// The numbers of the cluster's last losses.
@@ -236,7 +236,7 @@ fn lacks_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bo
         return is_link(record) && losses.last > losses.hidden;
     };
     let position = cluster.open_feed_token(&consumer.bucket, token).ok();
-    // A token of data format 5 names no check. Its link would delete what was lost.
+    // A stored token may name no check. Its link would delete what was lost.
     let is_unaware = is_link(record) && losses.certain > losses.hidden;
     let checked = position.and_then(|position| position.checked_loss);
     checked.map_or(is_unaware, |checked| checked < losses.last)

@@ -58,7 +58,7 @@ impl Runner {
         };
         match other {
             Some((Errand::Compare, _)) => self.list_digests(tools),
-            Some((errand, (since, held))) => self.ask(tools, errand, since, held),
+            Some((errand, held)) => self.ask(tools, errand, None, held),
             None if reads_changes => self.follow(tools),
             None => {
                 let (until, page) = (now + SHORT_WAIT, None);
@@ -76,8 +76,8 @@ impl Runner {
             .is_none_or(|check| check.may_go_on() && !(is_stopped && check.aim == Aim::Guard))
     }
 
-    /// What a check or a drain needs now, with the token and the keys of its request.
-    fn other_errand(&mut self, now: Instant) -> Option<(Errand, (Option<String>, HeldKeys))> {
+    /// What a check or a drain needs now, with the keys of its request.
+    fn other_errand(&mut self, now: Instant) -> Option<(Errand, HeldKeys)> {
         let is_traced = matches!(self.progress.position, LinkPosition::Following(_));
         let asking = |asked| HeldKeys {
             asked,
@@ -85,18 +85,18 @@ impl Runner {
         };
         self.barrier.take_if(|(_, asked)| *asked + BARRIER_LIFETIME <= now);
         if self.needs_barrier(now) && is_traced && self.barrier.is_none() {
-            return Some((Errand::Ends, (None, asking(Asked::Ends))));
+            return Some((Errand::Ends, asking(Asked::Ends)));
         }
         let check = self.check.as_mut().filter(|check| !check.is_postponed(now))?;
         let may_compare = is_traced && check.may_go_on() && matches!(check.pass, Pass::At { .. });
         let Some(suspects) = check.due_suspects(now, self.check_size.held_keys()) else {
-            return may_compare.then(|| (Errand::Compare, (None, HeldKeys::default())));
+            return may_compare.then(|| (Errand::Compare, HeldKeys::default()));
         };
         let held = HeldKeys {
             keys: suspects.keys.clone(),
             ..asking(Asked::Named)
         };
-        Some((Errand::Review, (None, held)))
+        Some((Errand::Review, held))
     }
 
     /// Whether the link waits for the ends of the source's logs.

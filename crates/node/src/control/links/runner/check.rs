@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_that_cannot_name_its_ends_is_asked_for_the_suspect_again() {
+    fn a_postponed_check_asks_for_the_suspect_again() {
         let key = Key::parse(b"k".to_vec()).expect("it is short");
         let mut check = Check::new(Aim::Verify, CheckBasis::default(), Pass::Over);
         check.suspect(Instant::ZERO, vec![key.clone()]);
