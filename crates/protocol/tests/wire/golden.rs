@@ -15,14 +15,14 @@ const BYTES_A_LINE: usize = 32;
 
 pub(crate) fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
+        .join("golden")
         .join(name)
         .with_extension("hex")
 }
 
 pub(crate) fn seed(target: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../fuzz/seeds")
+        .join("../../../fuzz/seeds")
         .join(target)
         .join(name)
 }

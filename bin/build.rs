@@ -11,7 +11,7 @@ fn main() {
     let version = env::var("CARGO_PKG_VERSION").unwrap_or_default();
     let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     // The sources may be in a folder of another repository.
-    let commit = (is_release && Path::new(".git").exists()).then(commit).flatten();
+    let commit = (is_release && Path::new("../.git").exists()).then(commit).flatten();
     let build = if is_release { commit } else { Some("debug".to_owned()) };
     let build = build.map(|build| format!("+{build}")).unwrap_or_default();
     println!("cargo::rustc-env=BUILD_VERSION={version}{build}");
