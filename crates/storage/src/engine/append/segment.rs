@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::place::{MOST_SEGMENTS, Position};
 use crate::directory::sync_directory;
-use crate::engine::zeros::used_length;
+use crate::engine::zeros::{used_length, written_end};
 
 const SEGMENT_MAGIC: [u8; 8] = *b"ANNULOG\x02";
 pub(super) const SEGMENT_HEADER: u32 = 48;
@@ -199,7 +199,8 @@ pub(super) enum Rest {
 pub(super) fn search(file: &File, (from, until): (u64, u64), end: u32, seed: u64) -> io::Result<Rest> {
     let mut rest = Rest::Nothing;
     let mut at = aligned(from as usize) as u64;
-    while at < until {
+    let written = until.min(written_end(file));
+    while at < written {
         let bytes = read_up_to(file, at, SEARCH_BYTES + BATCH_HEADER)?;
         let searched = SEARCH_BYTES.min(bytes.len().saturating_sub(BATCH_HEADER));
         for begin in (0..searched.min(used_length(&bytes))).step_by(ALIGNMENT) {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::zeros::used_length;
+use super::super::zeros::{used_length, written_end};
 use super::super::{Batch, EngineError};
 
 /// Limit of unsynced bytes in the journal when a batch begins. Damage followed by a whole batch at a greater distance is in the
@@ -131,8 +131,7 @@ pub(super) fn check(journals: &[(PathBuf, File)], next: u64) -> Result<Vec<u64>,
             numbers.push(batch.number);
             at += batch.length;
         }
-        input.seek(SeekFrom::Start(at)).map_err(reading)?;
-        if !has_only_zeros(&mut input).map_err(reading)? && !number_at(file, at).is_some_and(is_later) {
+        if !has_only_zeros(file, at).map_err(reading)? && !number_at(file, at).is_some_and(is_later) {
             return Err(damaged(path, at));
         }
     }
@@ -207,8 +206,7 @@ fn find_end(path: &Path) -> io::Result<End> {
     while let Some(batch) = read_batch(&mut input)? {
         (last, at, last_batch) = (at, at + batch.length, Some(batch.number));
     }
-    input.seek(SeekFrom::Start(at))?;
-    let tail = if has_only_zeros(&mut input)? {
+    let tail = if has_only_zeros(input.get_ref(), at)? {
         Tail::Zeros
     } else {
         input.seek(SeekFrom::Start(at))?;
@@ -224,7 +222,11 @@ fn find_end(path: &Path) -> io::Result<End> {
     })
 }
 
-fn has_only_zeros(input: &mut impl BufRead) -> io::Result<bool> {
+/// This moves the file's position.
+fn has_only_zeros(mut file: &File, from: u64) -> io::Result<bool> {
+    let length = written_end(file).saturating_sub(from);
+    file.seek(SeekFrom::Start(from))?;
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, file.take(length));
     loop {
         let bytes = input.fill_buf()?;
         let length = bytes.len();
