@@ -6,16 +6,17 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 23] = [
+const MAY_USE: [(&str, &[&str]); 24] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
     ("metrics", &[]),
     ("pem", &[]),
+    ("sorting", &[]),
     ("time", &[]),
     ("checker", &[]),
-    ("causality", &["mutants"]),
-    ("ring", &[]),
+    ("causality", &["mutants", "sorting"]),
+    ("ring", &["sorting"]),
     ("coordinator", &["api", "causality", "ring", "mutants"]),
     ("membership", &["causality", "ring"]),
     ("storage", &["causality", "ring", "mutants"]),
@@ -36,6 +37,7 @@ const MAY_USE: [(&str, &[&str]); 23] = [
             "protocol",
             "metrics",
             "mutants",
+            "sorting",
         ],
     ),
     ("security", &["api", "ring", "coordinator", "metrics", "pem"]),
@@ -57,7 +59,6 @@ const MAY_USE: [(&str, &[&str]); 23] = [
             "http",
             "membership",
             "metrics",
-            "node",
             "pem",
             "protocol",
             "ring",
@@ -81,6 +82,7 @@ const MAY_USE: [(&str, &[&str]); 23] = [
             "node",
             "checker",
             "mutants",
+            "sorting",
         ],
     ),
     ("workload", &[]),
@@ -127,6 +129,7 @@ fn dependencies(root: &Path, problems: &mut Vec<String>) {
         };
         let manifest = fs::read_to_string(entry.path().join("Cargo.toml")).unwrap_or_default();
         let manifest: toml::Table = manifest.parse().unwrap_or_default();
+        unit_tests(&entry.path(), &manifest, problems);
         let used = manifest
             .get("dependencies")
             .and_then(toml::Value::as_table)
@@ -138,6 +141,27 @@ fn dependencies(root: &Path, problems: &mut Vec<String>) {
                     "the crate {name} must not depend on {used}: see MAY_USE in xtask/src/tidy.rs"
                 ));
             }
+        }
+    }
+}
+
+/// Cargo runs no unit tests of a library with `test = false`, unless a test program includes their module.
+fn unit_tests(folder: &Path, manifest: &toml::Table, problems: &mut Vec<String>) {
+    if manifest.get("lib").and_then(|lib| lib.get("test")?.as_bool()) != Some(false) {
+        return;
+    }
+    let texts = |part: &str| {
+        let entries = WalkDir::new(folder.join(part)).into_iter().flatten();
+        entries.filter_map(|entry| Some((fs::read_to_string(entry.path()).ok()?, entry.into_path())))
+    };
+    let tests: String = texts("tests").map(|(text, _)| text).collect();
+    for (text, path) in texts("src") {
+        let ending = format!("../{}\"]", path.strip_prefix(folder).unwrap_or(&path).display());
+        if (text.contains("#[test]") || text.contains("#[cfg(test)]")) && !tests.contains(&ending) {
+            problems.push(format!(
+                "the tests in {} never run: include the file in a test program with `#[path]`",
+                path.display()
+            ));
         }
     }
 }

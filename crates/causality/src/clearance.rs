@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Gather as _;
 
 use crate::birth::Birth;
 use crate::counter::Held;
@@ -34,11 +35,11 @@ impl Clearance {
     }
 
     pub(crate) fn for_totals<'a>(totals: impl IntoIterator<Item = Held<'a>>) -> Clearance {
-        Clearance(totals.into_iter().filter_map(|held| held.name()).collect())
+        Clearance(totals.into_iter().filter_map(|held| held.name()).gather())
     }
 
     fn written_in(version: &Version) -> Clearance {
-        Clearance(version.words_in(CLEARANCE).map(str::to_owned).collect())
+        Clearance(version.words_in(CLEARANCE).map(str::to_owned).gather())
     }
 
     /// The clearance of a stored version. A stored copy without [`GUARDED`] may be added to any total.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::iter;
 use std::ops::RangeInclusive;
 
+use annulus_sorting::Order as _;
 use smallvec::SmallVec;
 
 use crate::codec::{DecodeError, Reader, put_varint, replace_with_varint};
@@ -133,7 +134,7 @@ impl CausalContext {
         }
         if self.runs.len() > known {
             // These are two ascending sequences, which the standard sort merges in one pass.
-            self.runs.sort_by_key(|run| (run.node, run.start));
+            self.runs.order_by_key(|run| (run.node, run.start));
         }
         self.runs.dedup_by(|next, last| {
             let touch = !last.is_apart_before(next);

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroI64;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::birth::{Origin, Replaced};
 use crate::context::CausalContext;
@@ -213,7 +214,7 @@ impl Object {
         let included = extract_included(&mut all);
         // The second copy of a total from another cluster has not grown out of the first.
         let birth = |(_, total): &(Dot, Total)| (total.origin, total.last);
-        let widest = LazyCell::new(|| all.iter().map(birth).collect::<BTreeSet<_>>());
+        let widest = LazyCell::new(|| all.iter().map(birth).gather::<BTreeSet<_>>());
         let outgrown = included.iter().filter(|total| !widest.contains(&birth(total)));
         outgrown.map(|(dot, _)| *dot).collect()
     }
@@ -221,7 +222,7 @@ impl Object {
     /// The dots of the resets that do not count, because a later one competes with them.
     pub(crate) fn superseded_resets(&self) -> CausalContext {
         let mut resets: Vec<Held<'_>> = self.totals().filter(|held| held.total.is_reset()).collect();
-        resets.sort_by_key(|held| Reverse(held.version.rank(held.dot)));
+        resets.order_by_key(|held| Reverse(held.version.rank(held.dot)));
         let (mut of_whole, mut of_parts) = (LaterResets::default(), BTreeMap::<_, LaterResets>::new());
         let mut superseded = CausalContext::new();
         // A reset from another cluster may be stored under several dots, and does not supersede itself.
@@ -283,7 +284,7 @@ impl Object {
         let mut unapplied: Vec<(Dot, Total)> = self.unapplied_deductions().collect();
         unapplied.retain(|(_, total)| total.author == Author::Owner);
         let writer = |total: &Total| (total.origin, total.last.actor, total.end.is_some());
-        unapplied.sort_by_key(|(_, total)| (writer(total), Reverse(total.first)));
+        unapplied.order_by_key(|(_, total)| (writer(total), Reverse(total.first)));
         let of_writers = unapplied.chunk_by(|(_, one), (_, other)| writer(one) == writer(other));
         let outdated = of_writers.flat_map(|deductions| {
             let of_totals = deductions.chunk_by(|(_, one), (_, other)| one.first == other.first);
@@ -398,7 +399,7 @@ impl Object {
         of_totals
             .chain(self.replaced().into_iter().flat_map(Replaced::origins_abroad))
             .chain(lineage.among(coordinator.sharers.iter().skip(1)))
-            .collect()
+            .gather()
     }
 
     /// The contribution that deletes the versions of a counter that `seen` covers. `self` is all that its coordinator knows of the key, filled.
@@ -511,7 +512,7 @@ impl Object {
 
 /// Takes out the totals that another one includes. Of equal ones, the first stays.
 fn extract_included(totals: &mut Vec<(Dot, Total)>) -> Vec<(Dot, Total)> {
-    totals.sort_by_key(|(_, total)| (total.origin, total.first, Reverse(total.last)));
+    totals.order_by_key(|(_, total)| (total.origin, total.first, Reverse(total.last)));
     let mut overlapping = Vec::<Total>::new();
     let is_included = |(_, total): &mut (Dot, Total)| {
         overlapping.retain(|other| other.origin == total.origin && other.last >= total.first);

@@ -12,6 +12,7 @@ mod third;
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Gather as _;
 
 use crate::birth::{Birth, Origin};
 use crate::context::CausalContext;
@@ -417,7 +418,7 @@ impl<'a> Sides<'a> {
     fn only_there(&self) -> Vec<Stray<()>> {
         let Sides { here, caution, .. } = *self;
         let own = self.receiver.origin;
-        let held: BTreeSet<Birth> = here.born(own).map(|(_, birth, _)| birth).collect();
+        let held: BTreeSet<Birth> = here.born(own).map(|(_, birth, _)| birth).gather();
         let must_equal = caution.demand == Demand::Equal;
         let why_own = |birth: Birth| {
             if here.context().contains(birth.dot) || here.has_replaced(birth) {
@@ -490,6 +491,6 @@ impl<'a> Sides<'a> {
         let live = self.live_there().map(|(birth, _)| birth);
         live.filter(|birth| replaced.births.contains(*birth) && !replaced.is_abroad(*birth))
             .map(|birth| birth.origin)
-            .collect()
+            .gather()
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::{Gather as _, Order as _};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::birth::{Birth, Births, Origin, Replaced};
@@ -139,7 +140,7 @@ impl Object {
             .versions
             .iter()
             .filter_map(|(_, version)| version.birth())
-            .collect();
+            .gather();
         let mut dots = CausalContext::new();
         for (birth, mut version) in export.versions {
             // Only this cluster's clocks say which of its own versions exist.
@@ -163,7 +164,7 @@ impl Object {
                 }
             }
         }
-        object.versions.sort_by_key(|(dot, _)| *dot);
+        object.versions.order_by_key(|(dot, _)| *dot);
         let effect = match (dots.is_empty(), staying) {
             (true, _) if object.says_the_same_as(self) => MergeEffect::Known,
             (true, _) | (false, 0) => MergeEffect::Applied,
@@ -216,7 +217,7 @@ impl Object {
         };
         let ineffective = self.ineffective(wall_ms, policy);
         let live = self.born(own).filter(|(dot, _, _)| !ineffective.contains(*dot));
-        let births: BTreeSet<Birth> = live.map(|(_, birth, _)| birth).collect();
+        let births: BTreeSet<Birth> = live.map(|(_, birth, _)| birth).gather();
         let mut hash = Xxh3::new();
         for Birth { origin, dot } in &births {
             let words = [origin.0, dot.actor.node, dot.actor.incarnation, dot.counter];
@@ -299,13 +300,9 @@ impl Object {
         removed.retain(|(dot, _)| !replaced.is_withdrawn(*dot));
         // A revived version goes only with another revived copy of it.
         let revived = removed.iter().filter(|(dot, _)| replaced.is_revived(*dot));
-        let dead_again: BTreeSet<Birth> = revived.map(|(_, birth)| *birth).collect();
+        let dead_again: BTreeSet<Birth> = revived.map(|(_, birth)| *birth).gather();
         if !removed.is_empty() {
-            let held: BTreeSet<Birth> = self
-                .versions
-                .iter()
-                .filter_map(|(_, version)| version.birth())
-                .collect();
+            let held: BTreeSet<Birth> = self.versions.iter().filter_map(|(_, version)| version.birth()).gather();
             let dead = removed
                 .into_iter()
                 .filter(|(dot, birth)| !(held.contains(birth) && is_closed(*dot)));
@@ -445,7 +442,7 @@ impl Export {
 
 /// Leaves one version of each birth.
 fn sort_by_birth(versions: &mut Vec<(Birth, Version)>) {
-    versions.sort_by_key(|(birth, _)| *birth);
+    versions.order_by_key(|(birth, _)| *birth);
     versions.dedup_by(|(birth, twin), (kept_birth, kept)| {
         if birth == kept_birth {
             kept.join_clearance(twin);

@@ -8,6 +8,7 @@
 
 use crate::version::MAX_REVISION;
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Order as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -99,7 +100,7 @@ pub struct Object {
 impl Object {
     /// An object with these versions, in any order, and this context. If two versions have the same dot, the first is kept.
     pub fn new(mut versions: Vec<(Dot, Version)>, context: CausalContext) -> Self {
-        versions.sort_by_key(|(dot, _)| *dot);
+        versions.order_by_key(|(dot, _)| *dot);
         versions.dedup_by_key(|(dot, _)| *dot);
         Self {
             versions,
@@ -350,9 +351,9 @@ impl Object {
             typed => return self.contributions(wall_ms, typed),
         };
         visible.retain(|version| !version.is_expired(wall_ms) || planted(Mutant::ExpiredShown));
-        visible.sort_by_key(|version| (version.content_hash(), version.modified));
+        visible.order_by_key(|version| (version.content_hash(), version.modified));
         visible.dedup_by(|next, kept| next.same_content(kept));
-        visible.sort_by_key(|version| version.modified);
+        visible.order_by_key(|version| version.modified);
         visible
     }
 
@@ -370,7 +371,7 @@ impl Object {
     pub fn with_latest_only(mut self) -> Self {
         if self.versions.len() > 1 {
             self.context.extend(self.versions.iter().map(|(dot, _)| *dot));
-            self.versions.sort_by_key(|(_, version)| version.revision);
+            self.versions.order_by_key(|(_, version)| version.revision);
             self.versions.drain(..self.versions.len() - 1);
         }
         self
@@ -461,7 +462,7 @@ pub fn etag(visible: &[&Version]) -> u128 {
     }
     let contents = visible.iter().map(|version| version.content_hash().to_be_bytes());
     let mut contents: SmallVec<[u8; 16], 2> = contents.collect();
-    contents.sort_unstable();
+    contents.order();
     contents.dedup();
     xxh3_128(contents.as_flattened())
 }

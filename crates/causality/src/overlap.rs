@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Order as _;
 
 use crate::birth::Origin;
 use crate::clearance::Clearances;
@@ -140,7 +141,7 @@ impl Object {
             return totals;
         }
         let (overlaps, clearances) = (Overlaps::for_readers(deleted), Clearances::stored_in(self));
-        totals.sort_by_key(|held| Reverse((is_own(held), held.is_copy(), held.version.rank(held.dot))));
+        totals.order_by_key(|held| Reverse((is_own(held), held.is_copy(), held.version.rank(held.dot))));
         let mut kept: Vec<Traced<'_>> = Vec::new();
         for mut next in totals.into_iter().map(|held| overlaps.trace(held)) {
             // An overlong lineage matches every total, so readers ignore it.

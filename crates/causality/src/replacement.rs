@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_sorting::Gather as _;
 use bytes::Bytes;
 
 use crate::lineage::Lineage;
@@ -85,7 +86,7 @@ impl Object {
         contents.check_limits()?;
         match contents {
             Contents::Counter(parts, lineage) => {
-                self.reset_parts(&parts.iter().copied().collect(), lineage, coordinator)
+                self.reset_parts(&parts.iter().copied().gather(), lineage, coordinator)
             }
             Contents::Set(elements) => Ok(self.replace_elements(elements, coordinator.modified)),
             Contents::Map(fields) => Ok(self.replace_fields(fields, coordinator.modified)),
@@ -93,9 +94,9 @@ impl Object {
     }
 
     fn replace_elements(&self, elements: &[Element], modified: Timestamp) -> Contribution {
-        let wanted: BTreeSet<&Bytes> = elements.iter().map(Element::as_bytes).collect();
+        let wanted: BTreeSet<&Bytes> = elements.iter().map(Element::as_bytes).gather();
         let present = self.contributions(modified.millis, ConflictPolicy::Set);
-        let present: BTreeSet<&Bytes> = present.into_iter().map(|version| &version.value).collect();
+        let present: BTreeSet<&Bytes> = present.into_iter().map(|version| &version.value).gather();
         let added = wanted.difference(&present);
         let removed = self.versions().iter();
         Contribution {
@@ -107,7 +108,7 @@ impl Object {
     }
 
     fn replace_fields(&self, fields: &[(Field, Bytes)], modified: Timestamp) -> Contribution {
-        let mut missing: BTreeMap<&str, &Bytes> = fields.iter().map(|(field, value)| (field.as_str(), value)).collect();
+        let mut missing: BTreeMap<&str, &Bytes> = fields.iter().map(|(field, value)| (field.as_str(), value)).gather();
         let mut right = BTreeSet::new();
         for version in self.contributions(modified.millis, ConflictPolicy::Map) {
             if let Some(field) = field_of(version).filter(|field| missing.get(field) == Some(&&version.value)) {

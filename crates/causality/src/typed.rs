@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroI64;
 
+use annulus_sorting::Order as _;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -399,7 +400,7 @@ impl Object {
 
 fn elements(live: &[&Version]) -> Value {
     let mut elements: Vec<&Bytes> = live.iter().map(|version| &version.value).collect();
-    elements.sort_unstable();
+    elements.order();
     elements.dedup();
     elements.into_iter().map(json_value).collect()
 }

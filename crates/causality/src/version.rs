@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
 
+use annulus_sorting::Order as _;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -74,7 +75,7 @@ impl Version {
         for (name, _) in &mut meta {
             name.make_ascii_lowercase();
         }
-        meta.sort_unstable();
+        meta.order();
         Self {
             value,
             content_type,

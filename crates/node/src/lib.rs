@@ -16,8 +16,6 @@ mod stored;
 mod task;
 mod wording;
 
-pub use catalog::origins::origin_of;
-pub use data::request::write::MAX_SIBLINGS_BYTES;
 pub use io::{Call, ClientId, Effect, Input, Measures, Priority, Severity, Ticket};
 pub use node::Node;
 pub use node::metrics::{MetricsSnapshot, Usage};

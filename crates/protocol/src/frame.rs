@@ -13,6 +13,10 @@ use xxhash_rust::xxh3::xxh3_64;
 /// same time.
 pub const MAX_FRAME_BYTES: u32 = 128 << 20;
 
+/// Nodes send each other all siblings of a key in one frame of at most 128 MiB. This limit is lower, because several coordinators may
+/// add siblings at the same time.
+pub const MAX_SIBLINGS_BYTES: usize = 32 << 20;
+
 /// The longest payload during the handshake, when the peer is not yet known.
 pub const MAX_HANDSHAKE_BYTES: u32 = 4 << 10;
 

@@ -32,14 +32,16 @@ pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock,
 pub use changes::{Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
 pub use codec::{MessageError, decode_reply, encode_reply};
-pub use frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, append_frame};
+pub use frame::{
+    FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_SIBLINGS_BYTES, append_frame,
+};
 pub use groups::{Ask, Claim, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 pub use handshake::{Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening, Refused};
 pub use heartbeat::{Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 pub use links::{
     CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
-    StandbyLink,
+    StandbyLink, origin_of,
 };
 pub use message::{
     Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, Rank, Refusal,

@@ -2,8 +2,16 @@
 
 use annulus_causality::{Origin, Reach};
 use annulus_coordinator::{Divergence, Link, LinkCounts, LinkName, Pairing, Verified};
-use annulus_ring::{Bucket, NodeId};
+use annulus_membership::ClusterId;
+use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The origin of a bucket's writes. The number of the placement is part of it, because the partitions of another number use the same dots for other writes.
+pub fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origin {
+    let parts: [&[u8]; 3] = [&cluster.0, &[placement.number()], bucket.as_str().as_bytes()];
+    Origin(xxh3_64(&parts.concat()))
+}
 
 /// The declaration of a link. If nodes have different ones, the greatest [rank](LinkRecord::rank) wins.
 #[derive(Clone, Debug, PartialEq, Eq)]

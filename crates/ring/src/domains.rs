@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use annulus_sorting::Order as _;
+
 use crate::member::Member;
 
 /// Every machine is in one zone.
@@ -38,7 +40,7 @@ impl Domains {
 impl Level {
     fn zones(members: &[Member]) -> Level {
         let mut names: Vec<_> = members.iter().map(|member| (&member.region, &member.zone)).collect();
-        names.sort_unstable();
+        names.order();
         names.dedup();
         let mut zones = Level::default();
         for member in members {

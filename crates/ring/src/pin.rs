@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_sorting::Gather as _;
+
 use crate::member::Member;
 
 /// The regions whose members store the buckets that name no regions. Other members are neither owners nor fallbacks of these buckets.
@@ -15,7 +17,7 @@ pub(crate) static NO_PIN: Pin = Pin(BTreeSet::new());
 impl Pin {
     /// A pin to these regions.
     pub fn new<'a>(regions: impl IntoIterator<Item = &'a str>) -> Pin {
-        Pin(regions.into_iter().map(str::to_owned).collect())
+        Pin(regions.into_iter().map(str::to_owned).gather())
     }
 
     /// The regions, sorted by name.

@@ -22,6 +22,7 @@ use crate::pin::{NO_PIN, Pin};
 use crate::position::Partitions;
 use crate::regional::Regional;
 use crate::ring::{Parts, Ring, RingError, check_members, copies};
+use annulus_sorting::Order as _;
 use draft::{Draft, Slots};
 
 /// Why planning failed.
@@ -78,7 +79,7 @@ pub fn plan_with_pin(
         |ring| ring.layout().with_partitions(partitions),
     );
     let partitions = layout.partitions();
-    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members.order_by(|a, b| a.name.cmp(&b.name));
     check_members(replicas, &members)?;
     let pin = pin.among(&members);
     let (allowed, indexes) = (pin.select(&members), pin.indexes_in(&members));

@@ -1,5 +1,7 @@
 //! A preference list contains a partition's owners and then its fallbacks. No node appears twice.
 
+use annulus_sorting::Order as _;
+
 use crate::domains::Domains;
 use crate::member::NodeId;
 
@@ -57,7 +59,7 @@ pub(crate) fn lists(domains: &Domains, table: &[u16], copies: usize, width: usiz
                 apart.push(node);
             }
         }
-        apart[copies..].sort_by_key(|&node| zones.repeats(node, owners));
+        apart[copies..].order_by_key(|&node| zones.repeats(node, owners));
         let nodes = apart.drain(..).chain(on_same_machine.drain(..));
         list.iter_mut().zip(nodes).for_each(|(slot, node)| *slot = node);
     }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use annulus_sorting::Gather as _;
+
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
 use crate::planner::{PlanError, plan};
@@ -87,7 +89,7 @@ impl Regional {
                     .filter(|successor| successor.region == *region)?;
                 Some((member.id(), successor.clone()))
             });
-            let here: BTreeMap<NodeId, Member> = here.collect();
+            let here: BTreeMap<NodeId, Member> = here.gather();
             if !here.is_empty() {
                 *ring = ring.with_successors(&here)?;
             }
@@ -101,7 +103,7 @@ impl Regional {
         let lists = definitions
             .iter()
             .map(|(placement, regions)| (*placement, Lists::of(regions, &rings)))
-            .collect();
+            .gather();
         Regional {
             definitions,
             rings,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use annulus_sorting::Gather as _;
+
 use crate::key::Bucket;
 use crate::name::MAX_NAME_BYTES;
 use crate::ring::MAX_REPLICAS;
@@ -65,7 +67,7 @@ impl Regions {
         let copies: BTreeMap<String, u8> = copies
             .into_iter()
             .map(|(region, copies)| (region.to_owned(), copies))
-            .collect();
+            .gather();
         if copies.is_empty() {
             return Err(RegionsError::Empty);
         }

@@ -5,6 +5,7 @@ mod shapes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_sorting::{Gather as _, Order as _};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::shapes::Shape;
@@ -160,7 +161,7 @@ impl Ring {
             .zip(0..)
             .map(|(member, index)| (member.id(), index))
             .collect();
-        by_id.sort_unstable();
+        by_id.order();
         if let Some(pair) = by_id.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(RingError::MemberOrder {
                 index: usize::from(pair[1].1),
@@ -188,7 +189,7 @@ impl Ring {
         }
         let mut placements: Vec<Placement> = (1..=replicas).map(Placement::anywhere).collect();
         placements.extend(regional.definitions().keys().chain(anywhere.keys()));
-        placements.sort_unstable();
+        placements.order();
         let mut ring = Ring {
             version,
             replicas,
@@ -336,9 +337,9 @@ impl Ring {
     pub fn renamed(&self, names: &BTreeMap<String, String>) -> Option<Ring> {
         let name = |region: &str| names.get(region).map_or(region, String::as_str).to_owned();
         let named = self.regional.definitions().values().flat_map(Regions::iter);
-        let mut known: BTreeSet<&str> = named.map(|(region, _)| region).collect();
+        let mut known: BTreeSet<&str> = named.map(|(region, _)| region).gather();
         known.extend(self.members.iter().map(|member| member.region.as_str()));
-        let distinct: BTreeSet<String> = known.iter().map(|region| name(region)).collect();
+        let distinct: BTreeSet<String> = known.iter().map(|region| name(region)).gather();
         if distinct.len() < known.len() {
             return None;
         }
@@ -377,7 +378,7 @@ impl Ring {
         let successor = |member: &Member| successors.get(&member.id()).unwrap_or(member).clone();
         let replaced: Vec<Member> = self.members.iter().map(successor).collect();
         let mut members = replaced.clone();
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.order_by(|a, b| a.name.cmp(&b.name));
         let mut pairs = self.members.iter().zip(&replaced);
         let loses_region = self.pin().among(&members) != *self.pin();
         if loses_region || pairs.any(|(old, new)| self.pin().allows(old) != self.pin().allows(new)) {
@@ -415,7 +416,7 @@ impl Ring {
     pub(crate) fn keeps_partitions_of(&self, nodes: &BTreeSet<NodeId>, before: &Ring) -> bool {
         let owned = |ring: &Ring, partition: PartitionId| -> BTreeSet<NodeId> {
             let owners = ring.preference_list(partition).owners.iter().copied();
-            owners.filter(|owner| nodes.contains(owner)).collect()
+            owners.filter(|owner| nodes.contains(owner)).gather()
         };
         let keeps = |partition: PartitionId| {
             let kept = owned(before, partition);
@@ -453,7 +454,7 @@ impl Ring {
     fn places(&self, partition: PartitionId) -> Vec<Option<&str>> {
         let region = |owner: &NodeId| self.place_of(*owner, partition);
         let mut places: Vec<_> = self.preference_list(partition).owners.iter().map(region).collect();
-        places.sort_unstable();
+        places.order();
         places
     }
 

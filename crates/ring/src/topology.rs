@@ -40,6 +40,7 @@ mod voters;
 use crate::group::Group;
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::founding::{Founder, Founding};
@@ -163,7 +164,7 @@ impl Topology {
         Topology {
             epoch: 1,
             known_by_all: 1,
-            since: ring.members().iter().map(|member| (member.id(), 1)).collect(),
+            since: ring.members().iter().map(|member| (member.id(), 1)).gather(),
             ring,
             change: None,
             past: Vec::new(),
@@ -292,7 +293,7 @@ impl Topology {
     /// this topology.
     pub fn members(&self) -> BTreeSet<NodeId> {
         let members = self.rings().flat_map(Ring::members).map(Member::id);
-        members.filter(|&node| !self.is_lost(node)).collect()
+        members.filter(|&node| !self.is_lost(node)).gather()
     }
 
     /// Whether the change in progress can go on while these members are absent. See the module.
@@ -338,7 +339,7 @@ impl Topology {
             _ => &self.ring,
         };
         let members = ring.members().iter().map(Member::id);
-        let lasting: BTreeSet<NodeId> = members.filter(|&node| !self.is_lost(node)).collect();
+        let lasting: BTreeSet<NodeId> = members.filter(|&node| !self.is_lost(node)).gather();
         // If the whole ring is lost, the new one remains.
         if lasting.is_empty() { self.members() } else { lasting }
     }
@@ -614,7 +615,7 @@ impl Topology {
             }
         };
         let members = ring.members().iter().map(Member::id);
-        members.map(|node| (node, since(node))).collect()
+        members.map(|node| (node, since(node))).gather()
     }
 
     fn past_with(&self, ended: PastChange) -> Vec<PastChange> {

@@ -32,6 +32,7 @@ pub use oracles::Violation;
 pub use plan::linked::Shape;
 pub use plan::{Plan, Scope};
 pub use run::{Readable, Report, run};
+pub use shrink::shrink;
 pub use world::Counts;
 
 /// Each fault's name, its description, and a note on how it limits the checks.

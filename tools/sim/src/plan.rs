@@ -168,6 +168,11 @@ pub struct Scope {
 }
 
 impl Plan {
+    /// The numbers of requests and of faults.
+    pub fn size(&self) -> (usize, usize) {
+        (self.calls.len(), self.faults.len())
+    }
+
     /// Reads a plan that [`Plan::write`] has written.
     ///
     /// # Errors

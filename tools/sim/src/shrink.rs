@@ -12,7 +12,7 @@ use crate::run::Report;
 const BUDGET: u32 = 400;
 
 /// The smallest plan found that still breaks `promise`, with its report.
-pub(crate) fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&Plan) -> Report) -> (Plan, Report) {
+pub fn shrink(plan: &Plan, report: Report, promise: &str, run: &dyn Fn(&Plan) -> Report) -> (Plan, Report) {
     let mut search = Search {
         best: plan.clone(),
         report,
@@ -226,25 +226,4 @@ fn no_machines(plan: &Plan) -> Option<Plan> {
         has_machines: false,
         ..plan.clone()
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::oracles::Violation;
-
-    #[test]
-    fn shrinking_keeps_one_successful_request() {
-        let run = |plan: &Plan| Report {
-            violations: vec![Violation {
-                promise: "progress",
-                detail: String::new(),
-            }],
-            succeeded: plan.calls.len() as u64,
-            ..Report::default()
-        };
-        let plan = Plan::draw(3, &Default::default());
-        let (smallest, _) = shrink(&plan, run(&plan), "progress", &run);
-        assert_eq!((smallest.calls.len(), smallest.faults.len()), (1, 0));
-    }
 }

@@ -2,10 +2,18 @@
 //!
 //! `cargo xtask sim --plan FILE --trace` shows one. Add `--mutant NAME` to see it fail with a planted bug.
 
+// These have unit tests. The library is not built a second time for them.
+#[allow(dead_code, reason = "the rest of the simulator uses these items")]
+#[path = "../src/disk.rs"]
+mod disk;
+#[allow(dead_code, reason = "the rest of the simulator uses these items")]
+#[path = "../src/queue.rs"]
+mod queue;
+
 use std::fs;
 use std::path::Path;
 
-use annulus_sim::{Plan, Readable, Scope, run};
+use annulus_sim::{Plan, Readable, Report, Scope, Violation, run, shrink};
 
 #[test]
 #[ignore = "long: `cargo xtask soak` runs it"]
@@ -54,4 +62,19 @@ fn a_plan_with_strong_buckets_gives_the_same_run() {
     assert!(report.judged.0 > 100, "{report:?}");
     let read = Plan::read(&plan.write()).expect("what was written");
     assert_eq!(run(&read, Readable::No).hash, report.hash);
+}
+
+#[test]
+fn shrinking_keeps_one_successful_request() {
+    let run = |plan: &Plan| Report {
+        violations: vec![Violation {
+            promise: "progress",
+            detail: String::new(),
+        }],
+        succeeded: plan.size().0 as u64,
+        ..Report::default()
+    };
+    let plan = Plan::draw(3, &Default::default());
+    let (smallest, _) = shrink(&plan, run(&plan), "progress", &run);
+    assert_eq!(smallest.size(), (1, 0));
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_sorting::Gather as _;
+
 use super::{Caution, Difference, Receiver};
 use crate::birth::{Birth, Origin};
 use crate::clearance::{Clearance, Clearances};
@@ -60,7 +62,7 @@ impl Object {
         }
         let uncleared = merged.uncleared_pairs(&clearances, receiver.wall_ms);
         let births = uncleared.iter().flatten().filter_map(|held| held.version.birth());
-        admitted.recleared = births.filter(|birth| wider.contains(birth)).collect();
+        admitted.recleared = births.filter(|birth| wider.contains(birth)).gather();
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Gather as _;
 
 use super::{Caution, Difference, Receiver, Sides};
 use crate::birth::{Birth, Origin, Replaced};
@@ -101,7 +102,7 @@ impl Sides<'_> {
                 .filter_map(|theirs| self.judge_unknown_copy(ours, theirs))
                 .min()
         };
-        ours.iter().filter_map(|ours| Some((birth(ours), why(ours)?))).collect()
+        ours.iter().filter_map(|ours| Some((birth(ours), why(ours)?))).gather()
     }
 
     /// Refuses two totals if one is a copy of unknown origin, and may include the other. It includes nothing that a bucket has counted or accepted while

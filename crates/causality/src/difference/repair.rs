@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
+use annulus_sorting::Gather as _;
 
 use super::{Demand, Difference, Sides, Stray};
 use crate::birth::{Birth, Origin};
@@ -59,10 +60,10 @@ impl Sides<'_> {
         let births = only_there.iter().map(|stray| stray.birth);
         decided.revived = births
             .filter(|birth| birth.origin == own || self.here.has_replaced(*birth))
-            .collect();
+            .gather();
         // A write that the source has lost may have replaced any of its versions. One that a later write of the same node follows stays dead.
         let staying = self.here.born(own).filter(|(dot, ..)| !decided.dropped.contains(*dot));
-        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).collect();
+        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).gather();
         let dead_here = self.live_there().map(|(birth, _)| birth).filter(|birth| {
             (birth.origin == own || self.here.has_replaced(*birth)) && !writers.contains(&writer(*birth))
         });

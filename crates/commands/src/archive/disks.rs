@@ -12,8 +12,7 @@ use annulus_causality::{ConflictPolicy, DecodeError, Origin, Reader, Version};
 use annulus_client::{Bucket as Declaration, Conflicts, Consistency};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode, is_forever};
 use annulus_membership::{ClusterId, MemberRecord};
-use annulus_node::origin_of;
-use annulus_protocol::BucketRecord;
+use annulus_protocol::{BucketRecord, origin_of};
 use annulus_ring::{Bucket, Placement, Regions, Ring, Shape, Topology};
 use annulus_storage::{
     Engine,

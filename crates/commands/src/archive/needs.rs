@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{MAX_COLLECTION_BYTES, MAX_ENTRIES};
 use annulus_client::{Conflicts, JsonKey};
-use annulus_node::MAX_SIBLINGS_BYTES;
+use annulus_protocol::MAX_SIBLINGS_BYTES;
 
 use super::Entry;
 

@@ -7,6 +7,7 @@ use annulus_coordinator::{Access, AccountName, AccountView, Revocation, Serial};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{AccessRecord, Account, AccountRecord, Message};
 use annulus_ring::NodeId;
+use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::{Catalog, Kind, Record, Table};
@@ -112,8 +113,8 @@ impl ShownAccess {
         });
         let access = Access {
             is_current,
-            accounts: accounts.collect(),
-            revoked: table.revocations().map(|revoked| revoked.serial.clone()).collect(),
+            accounts: accounts.gather(),
+            revoked: table.revocations().map(|revoked| revoked.serial.clone()).gather(),
         };
         let times = || access.accounts.values().filter_map(|view| view.settings.expires);
         let from = times().filter(|&time| time <= now).max().unwrap_or(0);

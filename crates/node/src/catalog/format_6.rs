@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader};
 use annulus_protocol::{BucketRecord, LinkRecord};
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Record;
 use crate::catalog::buckets::decode_bucket;
@@ -50,9 +51,9 @@ fn whole_declarations(get: Lookup<'_>) -> Result<Option<Vec<BucketRecord>>, Open
     for (bucket, era) in read_all(get, ERAS, decode_era)? {
         eras.entry(bucket).or_default().push(era);
     }
-    let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_version)?.into_iter().collect();
-    let authored: BTreeMap<(Bucket, u64), u64> = read_all(get, AUTHORED, decode_authored)?.into_iter().collect();
-    let lacking: BTreeSet<Bucket> = read_all(get, LACKING, decode_bucket)?.into_iter().collect();
+    let placed: BTreeMap<Bucket, u64> = read_all(get, PLACED, decode_version)?.into_iter().gather();
+    let authored: BTreeMap<(Bucket, u64), u64> = read_all(get, AUTHORED, decode_authored)?.into_iter().gather();
+    let lacking: BTreeSet<Bucket> = read_all(get, LACKING, decode_bucket)?.into_iter().gather();
     if eras.is_empty() && placed.is_empty() && authored.is_empty() && lacking.is_empty() {
         return Ok(None);
     }

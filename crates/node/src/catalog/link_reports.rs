@@ -8,6 +8,7 @@ use annulus_causality::{DecodeError, Instant, Reader, put_bytes};
 use annulus_coordinator::LinkName;
 use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::Bucket;
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::catalog::Table;
 use crate::stored::{Lookup, Named, OpenError, encoded_all, read_all};
@@ -66,7 +67,7 @@ impl LinkReports {
         }
         Ok(LinkReports {
             by_bucket: loaded.by_bucket,
-            of_clusters: read_all(get, CLUSTERS, decode_named)?.into_iter().collect(),
+            of_clusters: read_all(get, CLUSTERS, decode_named)?.into_iter().gather(),
             ..LinkReports::default()
         })
     }
@@ -151,7 +152,7 @@ impl LinkReports {
         let witnesses = self.of_buckets().filter(|report| !is_of_live_link(records, report));
         let (parts, singles): (Vec<_>, Vec<_>) = witnesses.partition(|report| report.is_part);
         let beyond = |mut reports: Vec<&LinkProgress>, most: usize| {
-            reports.sort_by_key(|report| Reverse(report.created));
+            reports.order_by_key(|report| Reverse(report.created));
             let oldest = reports.into_iter().skip(most);
             oldest
                 .map(|report| (report.bucket.clone(), report.created))

@@ -9,6 +9,7 @@ use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::{Bucket, NodeId};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::link_reports::{LinkReports, is_of_live_link};
 use crate::catalog::{Catalog, Table};
@@ -192,12 +193,12 @@ impl KnownLinks {
 
     /// The origins whose writes the present links of a bucket bring.
     pub(crate) fn origins_of(&self, bucket: &Bucket) -> BTreeSet<Origin> {
-        self.present_reports(bucket).flat_map(brought_origins).collect()
+        self.present_reports(bucket).flat_map(brought_origins).gather()
     }
 
     /// The origins whose writes only removed links have brought.
     pub(crate) fn former_origins_of(&self, bucket: &Bucket) -> Vec<Origin> {
-        let former: BTreeSet<Origin> = self.removed_from(bucket).flat_map(brought_origins).collect();
+        let former: BTreeSet<Origin> = self.removed_from(bucket).flat_map(brought_origins).gather();
         former.difference(&self.origins_of(bucket)).copied().collect()
     }
 
@@ -224,7 +225,7 @@ impl KnownLinks {
             .present_reports(bucket)
             .map(brought_origins)
             .map(BTreeSet::from_iter);
-        let relays: BTreeSet<_> = all.filter(|origins| origins.len() > 1).collect();
+        let relays: BTreeSet<_> = all.filter(|origins| origins.len() > 1).gather();
         relays.into_iter().map(Vec::from_iter).collect()
     }
 

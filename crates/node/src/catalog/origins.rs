@@ -5,9 +5,8 @@ mod names;
 use annulus_causality::Origin;
 use annulus_coordinator::{Consumer, Failure, LINK_CONSUMER_PREFIX};
 use annulus_membership::ClusterId;
-use annulus_protocol::{ConsumerRecord, LinkProgress};
+use annulus_protocol::{ConsumerRecord, LinkProgress, origin_of};
 use annulus_ring::{Bucket, Placement};
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::names::cluster_prefix;
 pub(crate) use self::names::{consumer_name, consumer_prefix, is_part_consumer, part_consumer_name};
@@ -73,12 +72,6 @@ impl Catalog {
 /// This cluster's bucket as the origin of versions.
 pub(crate) fn origin(cluster: &Cluster, bucket: &Bucket, placement: Placement) -> Result<Origin, Failure> {
     Ok(origin_of(cluster.formed()?.id, bucket, placement))
-}
-
-/// The origin of a bucket's writes. The number of the placement is part of it, because the partitions of another number use the same dots for other writes.
-pub fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> Origin {
-    let parts: [&[u8]; 3] = [&cluster.0, &[placement.number()], bucket.as_str().as_bytes()];
-    Origin(xxh3_64(&parts.concat()))
 }
 
 /// The origins that a link's source may be. The link does not know its placement.

@@ -11,6 +11,7 @@ use annulus_coordinator::{Divergence, Link, LinkRole, LinkTask, Pairing, SourceL
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkProgress, StandbyLink};
 use annulus_ring::{Bucket, NodeId, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::origins::{origins_in, source_origins};
 use crate::catalog::{BucketLink, Catalog, ClusterLink};
@@ -151,7 +152,7 @@ impl Catalog {
         let is_known = |node: &NodeId| *node == cluster.me() || (cluster.is_reachable(*node) && has_all_of(*node));
         let members = cluster.topology().map(Topology::members).unwrap_or_default();
         let (known, unknown): (Vec<NodeId>, Vec<NodeId>) = members.into_iter().partition(is_known);
-        let regions: BTreeSet<&str> = known.iter().map(|node| cluster.region_of(*node)).collect();
+        let regions: BTreeSet<&str> = known.iter().map(|node| cluster.region_of(*node)).gather();
         known.len() <= unknown.len() || unknown.iter().any(|node| !regions.contains(cluster.region_of(*node)))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulus_ring::{NodeId, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 
@@ -35,7 +36,7 @@ impl Distances {
             };
             Some((node, distance))
         };
-        Distances(topology.members().into_iter().filter_map(distance).collect())
+        Distances(topology.members().into_iter().filter_map(distance).gather())
     }
 
     fn to(&self, node: NodeId) -> Distance {

@@ -11,6 +11,7 @@ use annulus_membership::Timing;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
 use annulus_ring::{NodeId, Topology, follows_recovery};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::outbox::Outbox;
@@ -41,7 +42,7 @@ type Names = BTreeSet<String>;
 
 fn names_of_members(topology: &Topology) -> Names {
     let members = topology.members().into_iter().filter_map(|node| topology.member(node));
-    members.map(|member| member.name.to_string()).collect()
+    members.map(|member| member.name.to_string()).gather()
 }
 
 impl Forks {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_membership::{Liveness, MemberState};
 use annulus_ring::{MachineName, Ring};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 
@@ -34,7 +35,7 @@ impl Cluster {
             .members()
             .iter()
             .filter_map(|member| member.machine.as_ref())
-            .collect();
+            .gather();
         for machine in machines {
             if let Some(other) = spellings.insert(machine.as_str().to_ascii_lowercase(), machine) {
                 add(

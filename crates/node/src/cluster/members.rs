@@ -6,6 +6,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Failure, Outcome};
 use annulus_membership::{Advertised, Liveness, MemberState};
 use annulus_ring::{Member, NodeId, Topology};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::{Cluster, records};
 use crate::stored::Records;
@@ -42,7 +43,7 @@ impl Cluster {
         members
             .into_iter()
             .filter(|&node| node != self.me && self.is_reachable(node))
-            .collect()
+            .gather()
     }
 
     /// The members that clients see, sorted by name. A node that was removed from the ring is one of them as long as it runs.
@@ -75,7 +76,7 @@ impl Cluster {
 
     pub(crate) fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
         let mut names: Vec<String> = nodes.into_iter().map(|node| self.name_of(*node)).collect();
-        names.sort_unstable();
+        names.order();
         all_of(&names)
     }
 
@@ -104,7 +105,7 @@ impl Cluster {
 
     /// All reachable peers, also those outside the ring.
     pub(crate) fn reachable_others(&self) -> BTreeSet<NodeId> {
-        self.reachable_nodes().filter(|node| *node != self.me).collect()
+        self.reachable_nodes().filter(|node| *node != self.me).gather()
     }
 
     /// What a peer has advertised last. `None` if it cannot be reached, or has not stored this node's epoch.
@@ -143,9 +144,9 @@ impl Cluster {
     pub(crate) fn names_outside(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let in_ring = self.topology().map(Topology::members).unwrap_or_default();
         let running = self.shown_members().map(|(state, _)| state.record.id());
-        let all: BTreeSet<NodeId> = running.chain(in_ring).collect();
+        let all: BTreeSet<NodeId> = running.chain(in_ring).gather();
         let mut names: Vec<String> = all.difference(nodes).map(|node| self.name_of(*node)).collect();
-        names.sort_unstable();
+        names.order();
         names
     }
 

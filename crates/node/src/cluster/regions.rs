@@ -15,6 +15,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Counted, Failure, Mode, Quorum, Served};
 use annulus_protocol::Message;
 use annulus_ring::{NodeId, PartitionId, Placement, Regions, Topology};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
 use crate::outbox::Outbox;
@@ -104,7 +105,7 @@ impl Cluster {
             all[place].reachable += usize::from(self.is_reachable(owner) && !topology.is_lost(owner));
         }
         let here = self.region_of(client);
-        all.sort_by_key(|copies| (copies.region != here, self.round_trip_to(copies.region), copies.region));
+        all.order_by_key(|copies| (copies.region != here, self.round_trip_to(copies.region), copies.region));
         let first = all.first()?;
         if first.region == here && mode == Mode::Strict {
             return Some(first.first);
@@ -205,7 +206,7 @@ impl Cluster {
             .iter()
             .filter(|member| self.is_reachable(**member))
             .map(|member| self.region_of(*member))
-            .collect();
+            .gather();
         let counted = members
             .iter()
             .filter(|member| present.contains(self.region_of(**member)));
@@ -243,7 +244,7 @@ impl Cluster {
             return None;
         }
         let mut regions: Vec<&str> = nodes.map(|node| self.region_of(node)).collect();
-        regions.sort_unstable();
+        regions.order();
         regions.dedup();
         if regions.is_empty() {
             // Only owners have answered that have not caught up since their restart, such as this one.

@@ -8,6 +8,7 @@ use annulus_membership::{ClusterId, Secret};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, Refusal};
 use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Ring, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::distance::Distances;
 use crate::cluster::{Cluster, records};
@@ -135,7 +136,7 @@ impl Cluster {
             let list = topology.preference_list(partition);
             topology.sources(partition).filter(move |node| !list.is_owner(*node))
         });
-        others.collect()
+        others.gather()
     }
 
     /// Whether this node stores a partition. While the ring changes, old and new owners do.
@@ -207,7 +208,7 @@ impl Cluster {
         };
         let partitions = topology.ring().partitions().ids(placement);
         let owners = partitions.flat_map(|partition| topology.preference_list(partition).owners);
-        owners.copied().filter(|owner| !topology.is_lost(*owner)).collect()
+        owners.copied().filter(|owner| !topology.is_lost(*owner)).gather()
     }
 
     pub(crate) fn takes_hints(&self, owner: NodeId, partition: PartitionId) -> bool {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_membership::{Liveness, Timing};
 use annulus_ring::{NodeId, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 
@@ -55,7 +56,7 @@ impl Cluster {
     /// The members that a topology declares lost, and the present one does not.
     pub(crate) fn given_up_by(&self, next: &Topology) -> BTreeSet<NodeId> {
         let lost = next.change().into_iter().flat_map(|change| &change.lost);
-        lost.copied().filter(|node| !self.is_lost(*node)).collect()
+        lost.copied().filter(|node| !self.is_lost(*node)).gather()
     }
 
     /// Whether a member must not be given up. Its proposer has found it down, but that may be long ago. A member that has returned since
@@ -85,7 +86,7 @@ impl Cluster {
         let is_down = |node: &NodeId| {
             *node != self.me && self.membership.liveness(*node) == Liveness::Down && self.still_hears(*node).is_none()
         };
-        members.into_iter().filter(is_down).collect()
+        members.into_iter().filter(is_down).gather()
     }
 
     /// Notes which members are down, if the change in progress can go on without them. See [`annulus_ring::Topology::goes_on_without`].

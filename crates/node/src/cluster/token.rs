@@ -6,6 +6,7 @@ use annulus_causality::{Actor, CausalContext, Dot, Object};
 use annulus_coordinator::{Failure, FeedPosition};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Bucket};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
 
@@ -37,7 +38,7 @@ impl Cluster {
         if let Some(token) = self.seal_whole(address, context) {
             return token;
         }
-        let actors: BTreeSet<Actor> = versions.map(|dot| dot.actor).collect();
+        let actors: BTreeSet<Actor> = versions.map(|dot| dot.actor).gather();
         let mut named = CausalContext::new();
         let mut shorter = self.seal_whole(address, &named).unwrap_or_default();
         for actor in actors {
@@ -74,7 +75,7 @@ impl Cluster {
         }
         let live: Vec<Dot> = known.dots().collect();
         let new: CausalContext = delta.dots().collect();
-        let actors: BTreeSet<Actor> = live.iter().map(|dot| dot.actor).collect();
+        let actors: BTreeSet<Actor> = live.iter().map(|dot| dot.actor).gather();
         let closed = actors.into_iter().filter(|actor| seen.is_closed(*actor));
         let mut ranges: Vec<_> = seen.open_ranges().collect();
         ranges.extend(closed.map(|actor| (actor, 1..=u64::MAX)));
@@ -86,7 +87,7 @@ impl Cluster {
         while forgotten < ranges.len() {
             forgotten += 1 + forgotten / 8;
             let mut kept = ranges.iter().skip(forgotten).cloned().collect::<Vec<_>>();
-            kept.sort_by_key(|(actor, counters)| (*actor, *counters.start()));
+            kept.order_by_key(|(actor, counters)| (*actor, *counters.start()));
             let mut named = CausalContext::new();
             for (actor, counters) in kept {
                 named.insert_range(actor, counters);

@@ -19,6 +19,7 @@ use std::time::Duration;
 use annulus_coordinator::{Answer, Failure};
 use annulus_protocol::{Finding, KeyFinding, Message, Outline, Question, Refusal, WireKey};
 use annulus_ring::{Address, Bucket, Key, NodeId};
+use annulus_sorting::{Gather as _, Order as _};
 
 use self::copies::explanation;
 pub(crate) use self::overview::Overviews;
@@ -93,7 +94,7 @@ impl Overviews {
     pub(crate) fn start_history(&mut self, control: &mut Control<'_>, requester: Requester, name: Option<&str>) {
         let members = control.cluster.shown_members();
         let named = members.filter(|(_, member)| name.is_none_or(|name| member.name.as_str() == name));
-        let nodes: BTreeSet<NodeId> = named.map(|(state, _)| state.record.id()).collect();
+        let nodes: BTreeSet<NodeId> = named.map(|(state, _)| state.record.id()).gather();
         if nodes.is_empty() {
             let failure = Failure::Invalid {
                 parameter: "node",
@@ -197,7 +198,7 @@ impl Overviews {
                         _ => missing.push(control.cluster.name_of(node)),
                     }
                 }
-                missing.sort();
+                missing.order();
                 let view = history::view(control.cluster.wall_millis(), &histories, missing);
                 control.reply(task.requester, Ok(Answer::History(view)));
             }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{ChangesRequest, Link, LinkCounts, LinkName, Reply, SourceAnswer, SourceRequest};
 use annulus_ring::{Bucket, NodeId, Topology};
+use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::cluster_runner::ClusterRunner;
@@ -185,7 +186,7 @@ impl Links {
         let versions = single.iter().map(|link| (&link.name, version_to_run(link)));
         let versions: BTreeMap<&LinkName, (u64, NodeId)> = versions
             .chain(for_all.iter().map(|link| (&link.name, (link.version, link.by))))
-            .collect();
+            .gather();
         stop_others(&mut self.runners, control, &versions);
         stop_others(&mut self.cluster_runners, control, &versions);
         for link in single {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_coordinator::{Agreed, Answer, BackupSurvey, BucketView, BucketsView, Inventory, Level, Mode, Reply};
 use annulus_protocol::Message;
 use annulus_ring::{Bucket, NodeId, Placement};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::{Catalog, Record, default_config};
 use crate::cluster::Cluster;
@@ -282,7 +283,7 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
                 bucket_view(cluster, catalog, bucket, config, is_declared),
             )
         })
-        .collect();
+        .gather();
     BucketsView {
         buckets: buckets.into_values().collect(),
         is_complete: are_quorums_in(cluster, cluster.usual_placement(), &work.complete),

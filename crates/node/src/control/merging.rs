@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use annulus_coordinator::LinkName;
 use annulus_protocol::{ClusterProgress, LinkProgress, Message};
 use annulus_ring::{NodeId, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::{Catalog, Changed, Kind, Record};
 use crate::cluster::Cluster;
@@ -114,7 +115,7 @@ pub(super) fn hear_declarations(cluster: &mut Cluster, catalog: &Catalog) {
         let others = known.iter().map(|state| state.record.id());
         others
             .filter(|other| *other != cluster.me() && cluster.is_reachable(*other))
-            .collect()
+            .gather()
     };
     if asked.iter().any(is_heard) {
         cluster.trust_declarations();

@@ -26,6 +26,7 @@ use annulus_coordinator::{Answer, Failure};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{BallotStep, Message};
 use annulus_ring::{NodeId, Topology};
+use annulus_sorting::Gather as _;
 use bytes::Bytes;
 use rand::RngExt;
 
@@ -236,7 +237,7 @@ impl RingChanges {
         attempt.retry_at = control.cluster.now() + pause;
         attempt.proposal = Proposal::new(
             ballot,
-            voters.iter().map(|voter| voter.0).collect(),
+            voters.iter().map(|voter| voter.0).gather(),
             attempt.topology.clone(),
         );
         let epoch = attempt.epoch;
@@ -275,7 +276,7 @@ impl RingChanges {
         // For a loss, any offer counts: another proposer's topology may give up the same members.
         attempt.is_offered |= topology == attempt.topology || !attempt.given_up.is_empty();
         let (epoch, ballot) = (attempt.epoch, attempt.proposal.ballot());
-        let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).collect();
+        let voters = attempt.proposal.voters().iter().map(|voter| NodeId(*voter)).gather();
         self.ask(control, &voters, epoch, ballot, &BallotStep::Accept { topology });
     }
 
@@ -328,7 +329,7 @@ impl RingChanges {
             return;
         }
         let voters = cluster.voters();
-        let ids = voters.iter().map(|voter| voter.0).collect();
+        let ids = voters.iter().map(|voter| voter.0).gather();
         // This ballot must be later than all that this node has promised and forgotten. Other rounds count up by 1 from the latest known
         // one, so the present time is ahead of them.
         self.highest_round = self.highest_round.max(cluster.wall_millis());

@@ -6,6 +6,7 @@ use annulus_coordinator::{Answer, Recording, Reply};
 use annulus_membership::Liveness;
 use annulus_ring::Group;
 use annulus_ring::{Bucket, Key, NodeId, Placement, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -73,7 +74,7 @@ pub(crate) fn recording_view(cluster: &Cluster, outbox: &Outbox) -> Recording {
     outbox.recording(
         cluster.settings().name.to_string(),
         cluster.wall_millis(),
-        names.collect(),
+        names.gather(),
     )
 }
 

@@ -17,6 +17,7 @@ mod sources;
 mod strong;
 
 use annulus_causality::CausalContext;
+use annulus_sorting::Order as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
@@ -242,7 +243,7 @@ impl Feeds {
             self.last_look = now;
             due.extend(self.concerned(cx.cluster, cx.store));
         }
-        due.sort_unstable();
+        due.order();
         due.dedup();
         let mut due: Vec<(Asker, Waiting)> = due.into_iter().filter_map(|asker| self.take(asker)).collect();
         let behind = self.behind.iter().filter(|(_, postponed)| postponed.again <= now);

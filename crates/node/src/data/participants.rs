@@ -5,6 +5,7 @@ pub(crate) mod regional;
 use annulus_coordinator::{FurtherOwners, Mode, Participants, PerOwner};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, NodeId, PartitionId, Ring};
+use annulus_sorting::Order as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -115,7 +116,7 @@ fn in_order<K: Ord>(
     let others = others.map_or(&[][..], |ring| ring.preference_list(address.partition).owners);
     let answers = |owner: &NodeId| can_take_part(cluster, store, address.partition, mode, stores, *owner);
     let mut owners = PerOwner::from(list.owners);
-    owners.sort_by_key(|owner| order(*owner));
+    owners.order_by_key(|owner| order(*owner));
     let reachable = owners.iter().map(answers).collect();
     let fallbacks = list
         .fallbacks

@@ -7,6 +7,7 @@ use annulus_coordinator::{ConsumerView, LinkCounts, LinkState, LinkView, RegionV
 use annulus_membership::{Liveness, MemberState};
 use annulus_metrics::Text;
 use annulus_ring::{NodeId, PartitionId};
+use annulus_sorting::Order as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -350,7 +351,7 @@ fn peers(node: &Node) -> Vec<PeerGauges> {
         }
     });
     let mut gauges: Vec<PeerGauges> = gauges.collect();
-    gauges.sort_by(|one, other| one.peer.cmp(&other.peer));
+    gauges.order_by(|one, other| one.peer.cmp(&other.peer));
     gauges
 }
 

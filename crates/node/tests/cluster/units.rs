@@ -1,6 +1,7 @@
 //! Compiles the modules of the node that have unit tests into this program, so that the library is not built a second time.
 //!
-//! Such a module must not use the rest of the node. Put what needs `Cluster` or `Store` into its parent.
+//! Such a module must not use the rest of the node. Put what needs `Cluster` or `Store` into its parent. `cargo xtask tidy` finds a module that is
+//! missing here.
 #![allow(dead_code, unreachable_pub, reason = "the rest of the node uses these items")]
 
 #[path = "../../src/data/replication/catch_up/slices.rs"]
@@ -52,17 +53,4 @@ pub(crate) mod io {
 
 pub(crate) mod settings {
     pub(crate) use annulus_node::Now;
-}
-
-#[test]
-fn every_module_with_unit_tests_is_listed() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    for entry in walkdir::WalkDir::new(root.join("src")) {
-        let path = entry.unwrap().into_path();
-        if path.is_file() && std::fs::read_to_string(&path).unwrap().contains("#[test]") {
-            let file = path.strip_prefix(root).unwrap().to_str().unwrap();
-            let is_listed = include_str!("units.rs").contains(file);
-            assert!(is_listed, "the tests of {file} never run: add it to {}", file!());
-        }
-    }
 }

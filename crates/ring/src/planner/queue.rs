@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_sorting::Order as _;
+
 use super::draft::{Draft, Gap};
 
 /// How many nodes to try for one slot before leaving it to [`super::paths`]. This limits the work if all nodes at the front
@@ -43,7 +45,7 @@ fn reassign_one(draft: &mut Draft, queue: &mut Queue, partition: u32) {
         .copied()
         .filter(|&node| draft.surplus(node) > 0)
         .collect();
-    above.sort_by_key(|&node| std::cmp::Reverse(draft.surplus(node)));
+    above.order_by_key(|&node| std::cmp::Reverse(draft.surplus(node)));
     for leaving in above {
         let fit = draft
             .gap(partition, Some(leaving))

@@ -1,5 +1,7 @@
 //! Computes how many replicas each node should own. The targets can always be met.
 
+use annulus_sorting::Order as _;
+
 use crate::domains::{Domains, Level};
 
 /// Shares are fixed-point numbers with this many fractional bits, so that every machine computes the same result.
@@ -111,7 +113,7 @@ fn apportion(total: u32, shares: &[u64], parts: &[Part]) -> Vec<u32> {
     let mut rounded: Vec<u32> = shares.iter().map(|share| (share >> FRACTION_BITS) as u32).collect();
     let remainder = |at: usize| shares[at] & ((1 << FRACTION_BITS) - 1);
     let mut first: Vec<usize> = (0..shares.len()).filter(|&at| rounded[at] < parts[at].most).collect();
-    first.sort_by_key(|&at| {
+    first.order_by_key(|&at| {
         let keeps = remainder(at) > 0 && parts[at].held > rounded[at];
         (std::cmp::Reverse((keeps, remainder(at))), at)
     });

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use annulus_sorting::Gather as _;
+
 use super::{Parts, Ring, RingError};
 use crate::key::Bucket;
 use crate::layout::Layout;
@@ -144,7 +146,7 @@ impl Ring {
         self.with_shapes(
             shapes
                 .map(|(placement, regions)| (placement, Shape::InRegions(regions)))
-                .collect(),
+                .gather(),
         )
     }
 }

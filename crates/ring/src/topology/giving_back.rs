@@ -11,6 +11,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_sorting::Gather as _;
+
 use super::{RingChange, Stage, Topology};
 use crate::member::NodeId;
 use crate::position::PartitionId;
@@ -56,7 +58,7 @@ impl Topology {
         // because they are back.
         let earlier = change.lost.iter().filter(|node| !is_old(node));
         let amended = RingChange {
-            lost: earlier.chain(nodes).copied().collect(),
+            lost: earlier.chain(nodes).copied().gather(),
             ..change.clone()
         };
         let present = Topology {

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use annulus_sorting::Gather as _;
+
 use super::{Moves, RingChange, Stage, Topology};
 use crate::member::Member;
 use crate::planner::{movement, plan};
@@ -97,7 +99,7 @@ impl Topology {
             let shape = later().filter_map(|ring| ring.shape_of(placement)).find(has_owners)?;
             Some((placement, shape))
         });
-        let moved: BTreeMap<_, _> = moved.collect();
+        let moved: BTreeMap<_, _> = moved.gather();
         if moved.is_empty() {
             Some(next)
         } else {

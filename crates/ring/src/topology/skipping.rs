@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use annulus_sorting::Gather as _;
+
 use super::generation::EPOCHS_PER_GENERATION;
 use super::{RingChange, Topology};
 use crate::member::NodeId;
@@ -34,7 +36,7 @@ impl Topology {
     #[must_use]
     pub fn skipping(self, present: u64, rivals: &[&Topology], random: u64) -> Topology {
         let changes = rivals.iter().copied().chain([&self]).filter_map(Topology::change);
-        let lost: BTreeSet<&NodeId> = changes.flat_map(|change| &change.lost).collect();
+        let lost: BTreeSet<&NodeId> = changes.flat_map(|change| &change.lost).gather();
         let first = present + 1 + RECOVERY_EPOCHS + (lost.len() as u64).min(HIGHEST_RANK) * EPOCHS_PER_RANK;
         let epoch = if self.epoch < first {
             first + random % RANDOM_SPAN

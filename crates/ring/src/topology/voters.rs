@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_sorting::{Gather as _, Order as _};
+
 use super::Topology;
 use crate::member::{Member, NodeId};
 use crate::ring::Ring;
@@ -40,7 +42,7 @@ impl Topology {
             });
             members.extend((turn <= limit).then_some((turn, member)));
         }
-        members.sort_by_key(|(turn, _)| *turn);
+        members.order_by_key(|(turn, _)| *turn);
         let mut in_zone = BTreeMap::<_, u32>::new();
         let mut ranked: Vec<_> = members
             .into_iter()
@@ -50,7 +52,7 @@ impl Topology {
                 (*rank, member.id())
             })
             .collect();
-        ranked.sort_unstable();
+        ranked.order();
         // Votes on the next topology may be stored, so the voters of a given topology must never change.
         let most = if self.ring.regional().is_empty() && self.ring.pin().is_empty() {
             MAX_VOTERS
@@ -69,6 +71,6 @@ impl Topology {
             }
             most
         };
-        ranked.into_iter().take(most).map(|(_, voter)| voter).collect()
+        ranked.into_iter().take(most).map(|(_, voter)| voter).gather()
     }
 }

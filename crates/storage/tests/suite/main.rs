@@ -4,7 +4,9 @@
 mod buckets;
 mod catching_up;
 mod changes;
+mod crash;
 mod dividing;
+mod durability;
 mod fetching;
 mod hints;
 mod replica;

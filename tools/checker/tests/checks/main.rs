@@ -5,8 +5,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod arbitrary;
+mod binary;
 mod lines;
 mod naive;
 mod planted;
 mod script;
 mod store;
+mod strong;

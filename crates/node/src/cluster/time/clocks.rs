@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{Instant, MAX_SKEW};
 use annulus_ring::NodeId;
+use annulus_sorting::Order as _;
 
 use crate::settings::Now;
 
@@ -131,7 +132,7 @@ impl ClusterTime {
             }
         });
         let mut clocks: Vec<i64> = clocks.collect();
-        clocks.sort_unstable();
+        clocks.order();
         let majority = count / 2 + 1;
         let spread = |group: &[i64]| group[majority - 1].saturating_sub(group[0]);
         // This node may not be a member of the ring, so its clock may not be in the group.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use annulus_api as api;
 use annulus_coordinator::{BACKUP_CONSUMER_PREFIX, ConsumerView, Covers, LinkView, RegionView};
+use annulus_sorting::{Gather as _, Order as _};
 
 use self::Urgency::{Critical, Note, Warning};
 use crate::cluster::machines::MachineRisk;
@@ -91,7 +92,7 @@ pub(super) fn attention(overview: &api::Overview, facts: &Facts) -> Vec<api::Att
     consumers(&overview.node, facts, &mut items);
     backups(facts, &mut items);
     links(facts, &mut items);
-    items.0.sort_by_key(|(urgency, _)| *urgency);
+    items.0.order_by_key(|(urgency, _)| *urgency);
     shortened(items.0.into_iter().map(|(_, item)| item))
 }
 
@@ -221,7 +222,7 @@ fn between_nodes(overview: &api::Overview, items: &mut Items) {
         .nodes
         .iter()
         .filter_map(|node| Some((&node.member.name, node.report.as_ref()?)));
-    let reports: BTreeMap<&String, &api::NodeReport> = reports.collect();
+    let reports: BTreeMap<&String, &api::NodeReport> = reports.gather();
     for (&name, report) in &reports {
         let unreached: Vec<_> = report
             .unreached
@@ -335,7 +336,7 @@ fn ring(overview: &api::Overview, facts: &Facts, items: &mut Items) {
         let [what, advice] = [what, advice].map(|text| sentence(&capitalised(text)));
         items.add(Warning, "machine-risk", &[], what, advice);
     }
-    let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).collect();
+    let versions: BTreeSet<&str> = overview.nodes.iter().map(|node| node.member.version.as_str()).gather();
     let versions: Vec<_> = versions.into_iter().filter(|version| !version.is_empty()).collect();
     if versions.len() > 1 {
         let what = format!("The nodes run different versions: {}.", and(versions));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_api as api;
 use annulus_coordinator::{BucketConfig, CopiesReport, Counted, ImpairedCopy, LinkRole, Mode, NodeReport};
 use annulus_ring::{Bucket, NodeId, Placement, Topology};
+use annulus_sorting::{Gather as _, Order as _};
 
 use super::serving::{Rules, State, Tally, tally};
 use crate::catalog::{Catalog, default_config};
@@ -65,14 +66,14 @@ fn named_buckets(cluster: &Cluster, catalog: &Catalog) -> BTreeMap<Bucket, Bucke
     });
     let declared = catalog.buckets().declared().map(|(bucket, _)| bucket);
     let with_config = |bucket: &Bucket| (bucket.clone(), catalog.bucket_config(cluster, bucket));
-    declared.chain(moved).map(with_config).collect()
+    declared.chain(moved).map(with_config).gather()
 }
 
 /// The placements that buckets have.
 pub(super) fn used_placements(cluster: &Cluster, catalog: &Catalog) -> BTreeSet<Placement> {
     let named = named_buckets(cluster, catalog).into_values();
     let placements = named.map(|config| config.placement);
-    placements.chain([cluster.usual_placement()]).collect()
+    placements.chain([cluster.usual_placement()]).gather()
 }
 
 fn kinds(cluster: &Cluster, catalog: &Catalog) -> Vec<Kind> {
@@ -161,7 +162,7 @@ pub(super) fn own_copies(control: &Control<'_>) -> CopiesReport {
 fn state(control: &Control<'_>, topology: &Topology, reports: &BTreeMap<NodeId, &NodeReport>) -> (State, Vec<String>) {
     let cluster = &*control.cluster;
     let (me, members) = (cluster.name_of(cluster.me()), topology.members());
-    let regions: BTreeSet<&str> = members.iter().map(|node| cluster.region_of(*node)).collect();
+    let regions: BTreeSet<&str> = members.iter().map(|node| cluster.region_of(*node)).gather();
     let round_trips: Vec<_> = regions.iter().map(|region| cluster.round_trip_to(region)).collect();
     let ranks = round_trips
         .iter()
@@ -169,12 +170,12 @@ fn state(control: &Control<'_>, topology: &Topology, reports: &BTreeMap<NodeId, 
     let mut state = State {
         without_leader: control.data.requests.groups.without_leader(cluster, control.store),
         me: Some(cluster.me()),
-        ranks: regions.into_iter().map(str::to_owned).zip(ranks).collect(),
+        ranks: regions.into_iter().map(str::to_owned).zip(ranks).gather(),
         ..State::default()
     };
     let members: Vec<NodeId> = members.into_iter().filter(|node| !topology.is_lost(*node)).collect();
     let reached = members.iter().copied().filter(|node| cluster.is_reachable(*node));
-    let reached: BTreeMap<String, NodeId> = reached.map(|node| (cluster.name_of(node), node)).collect();
+    let reached: BTreeMap<String, NodeId> = reached.map(|node| (cluster.name_of(node), node)).gather();
     let (mut unknown, mut apart) = (Vec::new(), Vec::new());
     for (name, &node) in &reached {
         let report = reports.get(&node);
@@ -234,7 +235,7 @@ pub(super) fn availability(
     let cluster = &*control.cluster;
     let topology = cluster.topology()?;
     let (state, mut caveats) = state(control, topology, reports);
-    let regions: BTreeSet<&str> = state.serving.iter().map(|node| cluster.region_of(*node)).collect();
+    let regions: BTreeSet<&str> = state.serving.iter().map(|node| cluster.region_of(*node)).gather();
     if tallies.topology != cluster.topology_fingerprint() || tallies.state != state {
         *tallies = Tallies {
             topology: cluster.topology_fingerprint(),
@@ -279,7 +280,7 @@ pub(super) fn availability(
             affected.push(describe(kind, tally, failing_regions));
         }
     }
-    affected.sort_by_key(|one| {
+    affected.order_by_key(|one| {
         let fails = [one.unreadable, one.unwritable, one.failing_regions.len() as u64].map(|count| count > 0);
         (Reverse(fails), one.fewest_copies)
     });

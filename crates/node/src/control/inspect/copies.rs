@@ -9,6 +9,7 @@ use annulus_causality::Dot;
 use annulus_coordinator::{CopyState, Explanation, Failure, OwnerCopy, VersionState, VersionView, is_forever};
 use annulus_protocol::{Finding, KeyFinding, Refusal, VersionOutline};
 use annulus_ring::{Address, Group, NodeId};
+use annulus_sorting::{Gather as _, Order as _};
 
 use self::joined::{Joined, is_expired};
 use crate::catalog::Catalog;
@@ -30,7 +31,7 @@ pub(super) fn explanation(
         Finding::Key(finding) => Some((node, *finding)),
         _ => None,
     };
-    let findings: BTreeMap<NodeId, KeyFinding> = findings.into_iter().filter_map(about_key).collect();
+    let findings: BTreeMap<NodeId, KeyFinding> = findings.into_iter().filter_map(about_key).gather();
     let copies = findings.values().flat_map(|finding| &finding.copy);
     let hinted = findings.values().map(|finding| &finding.hinted);
     let joined = Joined::of(&copies.chain(hinted).collect::<Vec<_>>());
@@ -78,7 +79,7 @@ fn owner_copy(cluster: &Cluster, owner: NodeId, finding: Option<&KeyFinding>, jo
     let outline = copy.and_then(|copy| copy.as_ref().ok());
     let missing = outline.map_or(0, |outline| joined.missing_in(outline));
     let mut versions: Vec<_> = outline.iter().flat_map(|outline| &outline.versions).collect();
-    versions.sort_by_key(|version| (version.modified, version.dot));
+    versions.order_by_key(|version| (version.modified, version.dot));
     OwnerCopy {
         node: cluster.name_of(owner),
         region: cluster.region_of(owner).to_owned(),
@@ -123,6 +124,6 @@ fn hint_views(cluster: &Cluster, findings: &BTreeMap<NodeId, KeyFinding>) -> Vec
             owner: cluster.name_of(*owner),
         }));
     }
-    views.sort();
+    views.order();
     views
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use annulus_coordinator::{ClusterEvent, EventsView, LinkRole};
 use annulus_membership::Liveness;
 use annulus_ring::{Group, NodeId, Topology};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -50,17 +51,17 @@ impl Seen {
         let records = control.catalog.links().records().iter();
         let links = records.filter_map(|record| Some((record.name.to_string(), record.link.as_ref()?.role)));
         let mut seen = Seen {
-            links: links.collect(),
+            links: links.gather(),
             ..Seen::default()
         };
         if let Some(topology) = cluster.topology() {
             let members = topology.ring().members().iter();
             let full = (members.clone()).filter(|member| !cluster.has_disk_space(member.id(), Stores::Values));
             seen.epoch = topology.epoch();
-            seen.members = members.map(|member| member.name.to_string()).collect();
+            seen.members = members.map(|member| member.name.to_string()).gather();
             seen.change = topology.change().map(|change| change.id);
             seen.ended = topology.past().last().map(|past| past.id);
-            seen.full = full.map(|member| member.name.to_string()).collect();
+            seen.full = full.map(|member| member.name.to_string()).gather();
         }
         seen
     }
@@ -128,7 +129,7 @@ impl Events {
                 self.add(cluster, "disk-free", vec![name.clone()], what);
             }
         }
-        let names: BTreeSet<&String> = before.links.keys().chain(now.links.keys()).collect();
+        let names: BTreeSet<&String> = before.links.keys().chain(now.links.keys()).gather();
         for name in names {
             let (kind, what) = match (before.links.get(name), now.links.get(name)) {
                 (before, now) if before == now => continue,
@@ -213,9 +214,9 @@ impl Events {
         let winners: BTreeSet<NodeId> = elected
             .iter()
             .filter_map(|group| self.leaders.get(group).copied())
-            .collect();
+            .gather();
         let mut nodes: Vec<String> = winners.into_iter().map(|node| cluster.name_of(node)).collect();
-        nodes.sort();
+        nodes.order();
         let what = format!(
             "{} of strong buckets elected a new leader: {}.",
             counted(elected.len() as u64, "group"),

@@ -11,6 +11,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Load, NodeReport};
 use annulus_protocol::Finding;
 use annulus_ring::{NodeId, Topology};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
 use crate::control::Control;
@@ -181,7 +182,7 @@ fn overview(
         Finding::Node(report) => Some((*node, &**report)),
         _ => None,
     });
-    let reports: BTreeMap<NodeId, &NodeReport> = reports.collect();
+    let reports: BTreeMap<NodeId, &NodeReport> = reports.gather();
     let load = Load::rates(reports.values().map(|report| &report.load));
     let availability = availability(control, tallies, &reports);
     let ids = cluster.shown_members().map(|(state, _)| state.record.id());
@@ -207,7 +208,7 @@ fn overview(
     let is_changing = cluster.topology().is_some_and(|topology| topology.change().is_some());
     let facts = Facts {
         now_ms: cluster.wall_millis(),
-        late: late.iter().map(|node| cluster.name_of(*node)).collect(),
+        late: late.iter().map(|node| cluster.name_of(*node)).gather(),
         unreached: unreached_names(cluster),
         machines: (cluster.topology())
             .map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.final_ring())),
@@ -244,7 +245,7 @@ fn unreached_names(cluster: &Cluster) -> Vec<String> {
         .into_iter()
         .map(|node| cluster.name_of(node))
         .collect();
-    names.sort();
+    names.order();
     names
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::{Counted, ImpairedCopy, Level, Mode};
 use annulus_ring::{Group, NodeId, PartitionId, Placement, Regions, Ring, Topology};
+use annulus_sorting::Order as _;
 
 /// The settings of a bucket that decide whether its requests succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +150,7 @@ impl<'a> Judge<'a> {
     /// The regions that have owners, the nearest first.
     fn regions(&self, ring: &'a Ring) -> Vec<&'a str> {
         let mut regions: Vec<&str> = self.owners(ring).iter().map(|owner| self.region(*owner)).collect();
-        regions.sort_by_key(|region| (self.distance(region), *region));
+        regions.order_by_key(|region| (self.distance(region), *region));
         regions.dedup();
         regions
     }
@@ -408,7 +409,7 @@ impl<'a> Judge<'a> {
         // Only of itself does a node know in advance that it would refuse.
         let asked = live.filter(|owner| Some(*owner) != self.state.me || self.coordinates(*owner));
         let mut coordinators: Vec<NodeId> = asked.collect();
-        coordinators.sort_by_key(|owner| {
+        coordinators.order_by_key(|owner| {
             let region = self.region(*owner);
             let distance = (self.rank(region) != self.rank(self.here), self.rank(region));
             self.is_regional(ring)

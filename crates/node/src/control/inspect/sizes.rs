@@ -9,6 +9,7 @@ use annulus_api as api;
 use annulus_coordinator::Answer;
 use annulus_protocol::{Message, Question, SizeSample};
 use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Position};
+use annulus_sorting::{Gather as _, Order as _};
 use annulus_storage::{Fetch, Sample};
 
 use super::availability::used_placements;
@@ -126,7 +127,7 @@ pub(crate) fn estimate_sizes(control: &mut Control<'_>, requester: Requester) {
     let nodes = cluster.reachable_peers();
     let all = nodes.iter().copied().chain([cluster.me()]);
     let work = SizesWork {
-        wanted: all.map(|node| (node, first.clone())).collect(),
+        wanted: all.map(|node| (node, first.clone())).gather(),
         covered: BTreeMap::new(),
         found: BTreeMap::new(),
         readahead: Readahead::default(),
@@ -205,7 +206,7 @@ fn estimate(control: &Control<'_>, work: &SizesWork) -> api::BucketSizes {
     let (cluster, catalog) = (&*control.cluster, &*control.catalog);
     let declared = catalog.buckets().declared().map(|(bucket, _)| bucket);
     let mut names: Vec<&Bucket> = work.found.keys().map(|(bucket, _)| bucket).chain(declared).collect();
-    names.sort_by_key(|bucket| bucket.as_str());
+    names.order_by_key(|bucket| bucket.as_str());
     names.dedup();
     let size = |bucket: &Bucket| {
         let placement = catalog.bucket_config(cluster, bucket).placement;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use annulus_api::KeyGroup;
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{CopyState, Explanation, OwnerCopy, VersionState, VersionView};
+use annulus_sorting::Gather as _;
 
 use crate::wording::{and, counted, roughly};
 
@@ -71,12 +72,7 @@ pub(super) fn summary(explanation: &Explanation, facts: &Facts) -> String {
             CopyState::Unreachable => Some(unreachable(node, facts.silences[index])),
         });
     }
-    for owner in explanation
-        .hints
-        .iter()
-        .map(|hint| &hint.owner)
-        .collect::<BTreeSet<_>>()
-    {
+    for owner in explanation.hints.iter().map(|hint| &hint.owner).gather::<BTreeSet<_>>() {
         let keepers = explanation.hints.iter().filter(|hint| hint.owner == *owner);
         let keepers = and(keepers.map(|hint| &hint.at));
         sentences.push(format!(
@@ -188,7 +184,7 @@ fn current(owners: &[OwnerCopy]) -> Option<String> {
 
 fn behind(owner: &OwnerCopy, facts: &Facts) -> String {
     let node = &owner.node;
-    let held: BTreeSet<&str> = owner.versions.iter().map(|version| version.id.as_str()).collect();
+    let held: BTreeSet<&str> = owner.versions.iter().map(|version| version.id.as_str()).gather();
     let lacked = facts.live.iter().filter(|version| !held.contains(version.id.as_str()));
     match lacked.map(|version| version.modified_ms).min() {
         None => format!("{node} is behind: it has missed a delete, and still has what was deleted."),

@@ -9,6 +9,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Link, LinkName, Outcome, Reply};
 use annulus_protocol::LinkRecord;
 use annulus_ring::NodeId;
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Record;
 use crate::control::Control;
@@ -95,7 +96,7 @@ pub(super) fn change_link(control: &mut Control<'_>, requester: Requester, name:
         }
         // This node has never heard of the link. Those that it cannot reach may have.
         Err(Failure::NoSuchLink { .. }) if matches!(change, LinkChange::Remove) => {
-            let reachable = control.cluster.reachable_nodes().collect();
+            let reachable = control.cluster.reachable_nodes().gather();
             let reply = unlinked(control, true, &reachable);
             control.reply(requester, reply);
         }

@@ -13,6 +13,7 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{AccessRecord, ConsumerRecord, Message};
 use annulus_ring::{Bucket, NodeId};
+use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::origins::part_consumer_name;
@@ -99,7 +100,7 @@ pub(crate) fn on_inventory_request(control: &mut Control<'_>, requester: Request
         wants_accounts: accounts,
         lacks_consumers,
         waiting,
-        answers: own.into_iter().collect(),
+        answers: own.into_iter().gather(),
     };
     let task = Task::new(control.cluster, id, requester, control.cluster.now() + PATIENCE, work);
     advance(control, task);
@@ -143,7 +144,7 @@ fn answer(control: &mut Control<'_>, task: Task<InventoryWork>) {
 fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inventory>, Failure> {
     let (access, since) = (control.catalog.access(), work.since);
     let mark = Mark {
-        logs: work.answers.iter().map(|(node, (end, _))| (*node, *end)).collect(),
+        logs: work.answers.iter().map(|(node, (end, _))| (*node, *end)).gather(),
         circumstances: circumstances(control),
         declarations: since.declarations,
         accounts: work.wants_accounts.then(|| access.fingerprint()),
@@ -151,7 +152,7 @@ fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inv
     let is_comparable = mark.circumstances == since.circumstances && mark.logs.keys().eq(since.logs.keys());
     let changed: Option<Vec<Vec<Bucket>>> = work.answers.into_values().map(|(_, buckets)| buckets).collect();
     let changed = changed.filter(|_| is_comparable).map(|of_nodes| {
-        let all: BTreeSet<Bucket> = of_nodes.into_iter().flatten().collect();
+        let all: BTreeSet<Bucket> = of_nodes.into_iter().flatten().gather();
         all.into_iter()
             .filter(|_| !planted(Mutant::ChangedBucketUnnamed))
             .collect()
@@ -188,7 +189,7 @@ pub(crate) fn with_listing(
         settings: catalog.buckets().config(bucket).map(SharedSettings::from),
         exists,
     };
-    let existing: BTreeSet<&Bucket> = existing.iter().map(|view| &view.bucket).collect();
+    let existing: BTreeSet<&Bucket> = existing.iter().map(|view| &view.bucket).gather();
     let declared_once = catalog.buckets().iter().map(|record| &record.bucket);
     let deleted = declared_once
         .filter(|bucket| !existing.contains(bucket))

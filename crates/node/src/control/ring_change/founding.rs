@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_api as api;
 use annulus_coordinator::{Failure, Outcome};
 use annulus_ring::{Founder, Founding, Group, NodeId, Placement, Topology};
+use annulus_sorting::Gather as _;
 
 use super::plan::{describe_plan, plan_without_recovery_warning};
 use crate::cluster::Cluster;
@@ -37,7 +38,7 @@ pub(super) fn plan_founding(cluster: &Cluster, placement: Placement) -> Result<O
             },
         )
     };
-    let groups: BTreeMap<Group, Founding> = groups.map(founded).collect();
+    let groups: BTreeMap<Group, Founding> = groups.map(founded).gather();
     if groups.values().any(|founding| founding.founders.is_empty()) {
         return Err(cluster.no_owners(placement));
     }
@@ -111,7 +112,7 @@ pub(super) fn without_abandoned_groups(control: &Control<'_>, next: Topology) ->
             .holders(group.partition(topology.ring().partitions()))
             .is_empty()
     };
-    let placements: BTreeSet<Placement> = topology.groups().keys().map(|group| group.placement).collect();
+    let placements: BTreeSet<Placement> = topology.groups().keys().map(|group| group.placement).gather();
     let is_abandoned =
         |placement: &Placement| !topology.groups_of(*placement).any(is_held) && is_unused(control, *placement);
     let abandoned: Vec<Placement> = placements.into_iter().filter(is_abandoned).collect();
@@ -139,7 +140,7 @@ fn founded_again(cluster: &Cluster, next: Topology, closed: BTreeMap<Group, Node
         };
         (group, founding)
     };
-    let groups = closed.into_iter().map(again).collect();
+    let groups = closed.into_iter().map(again).gather();
     next.with_groups(groups)
 }
 

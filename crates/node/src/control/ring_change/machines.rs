@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_api as api;
 use annulus_coordinator::Failure;
 use annulus_ring::{MachineName, Member, NodeId, NodeName, Ring, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::machines::machine_of;
@@ -30,7 +31,7 @@ pub(super) fn adopt_machines(
     members: &mut BTreeMap<String, Member>,
 ) -> Vec<String> {
     let added = members.iter().filter(|(name, _)| !before.contains_key(*name));
-    let added: BTreeSet<MachineName> = added.filter_map(|(_, member)| member.machine.clone()).collect();
+    let added: BTreeSet<MachineName> = added.filter_map(|(_, member)| member.machine.clone()).gather();
     let running = cluster.membership().members();
     let mut warnings = Vec::new();
     for node in &running {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_coordinator::Failure;
 use annulus_ring::{Member, NodeId, Pin, Ring};
+use annulus_sorting::Gather as _;
 
 use crate::control::ring_change::plan::invalid;
 
@@ -99,7 +100,7 @@ pub(super) fn warnings(ring: &Ring, next: &Ring, asked: Option<&[String]>) -> Ve
 }
 
 fn regions_of(members: &[Member]) -> BTreeSet<&str> {
-    members.iter().map(|member| member.region.as_str()).collect()
+    members.iter().map(|member| member.region.as_str()).gather()
 }
 
 fn listed<'a>(regions: impl IntoIterator<Item = &'a str>) -> String {

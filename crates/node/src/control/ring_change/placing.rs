@@ -9,6 +9,7 @@ use std::time::Duration;
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, MAX_SPLITS, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -244,7 +245,7 @@ fn needs_of_own_groups(
         .catalog
         .placements(cluster)
         .map(|(_, used)| used.eventual())
-        .collect();
+        .gather();
     let is_free = |placement: &Placement| {
         !used.contains(placement) && ring.layout().placement_of(bucket, *placement) == *placement
     };
@@ -262,7 +263,7 @@ fn needs_of_own_groups(
         .placements(cluster)
         .map(|(_, used)| used)
         .filter(|used| used.is_strong());
-    let has_room = strong.collect::<BTreeSet<_>>().len() < cluster.settings().own_groups;
+    let has_room = strong.gather::<BTreeSet<_>>().len() < cluster.settings().own_groups;
     let Some(new) = free()
         .find(|placement| ring.shape_of(*placement).is_none())
         .filter(|_| has_room)
@@ -415,7 +416,7 @@ pub(super) fn check_regions_left(
         }
     }
     let regions = |members: &BTreeMap<String, Member>| -> BTreeSet<String> {
-        members.values().map(|member| member.region.clone()).collect()
+        members.values().map(|member| member.region.clone()).gather()
     };
     let known = regions(before);
     let are_several = regions(next).len() > 1;
@@ -440,7 +441,7 @@ fn placement_for(
     regions: &Regions,
 ) -> Result<Placement, Failure> {
     let others = catalog.placements(cluster).filter(|(other, _)| *other != bucket);
-    let used: BTreeSet<Placement> = others.map(|(_, placement)| placement.eventual()).collect();
+    let used: BTreeSet<Placement> = others.map(|(_, placement)| placement.eventual()).gather();
     // Under a number from which the bucket was split off, it would get its branch.
     let layout = topology.final_ring().layout();
     let is_open =

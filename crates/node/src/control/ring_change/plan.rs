@@ -10,6 +10,7 @@ use annulus_ring::{
     Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, MachineName, Member, Moves, NodeId, NodeName, PartitionId,
     Partitions, Pin, Placement, PlanError, Ring, Topology, check_machines, plan_with_pin,
 };
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -161,7 +162,7 @@ fn next_members(
             .members()
             .iter()
             .map(|member| (member.name.as_str().to_owned(), member.clone()))
-            .collect(),
+            .gather(),
         lost: BTreeSet::new(),
         pin: Pin::default(),
         warnings: Vec::new(),
@@ -380,7 +381,7 @@ pub(super) fn with_absent(
         .members()
         .into_iter()
         .filter(|member| !cluster.is_reachable(*member) && !topology.is_lost(*member));
-    let absent: BTreeSet<NodeId> = absent.collect();
+    let absent: BTreeSet<NodeId> = absent.gather();
     // `leave` has already warned of an absent node that is being removed.
     let staying: Vec<&NodeId> = absent
         .iter()
@@ -429,7 +430,7 @@ fn users_of_placements(cluster: &Cluster, catalog: &Catalog, ring: &Ring) -> BTr
     let layout = ring.layout();
     let moved = layout.branches().flat_map(|branch| layout.buckets_in(branch));
     let moved = moved.map(|bucket| (bucket, catalog.bucket_config(cluster, bucket).placement));
-    for (bucket, placement) in catalog.placements(cluster).chain(moved).collect::<BTreeMap<_, _>>() {
+    for (bucket, placement) in catalog.placements(cluster).chain(moved).gather::<BTreeMap<_, _>>() {
         names.entry(placement).or_default().push(format!("bucket {bucket}"));
     }
     names.retain(|placement, _| cluster.copies_of(*placement) > 0);
@@ -535,7 +536,7 @@ pub(super) fn describe_moves(
         .iter()
         .chain(next.members())
         .map(|member| &member.name)
-        .collect();
+        .gather();
     let nodes = names.into_iter().filter_map(|name| {
         let id = NodeId::of(name);
         let (copies_before, copies_after) = (parts * load(ring, id), load(next, id));
@@ -574,7 +575,7 @@ fn next_ring(
     let member = |name: &String| members.iter().find(|member| member.name.as_str() == name);
     let successor =
         |(old, new): (&String, &String)| Some((NodeId::of(&NodeName::parse(old).ok()?), member(new)?.clone()));
-    let successors: BTreeMap<NodeId, Member> = replace.iter().filter_map(successor).collect();
+    let successors: BTreeMap<NodeId, Member> = replace.iter().filter_map(successor).gather();
     if successors.is_empty() {
         return plan_with_pin(Some(ring), members, partitions, ring.replicas(), pin);
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_api as api;
 use annulus_coordinator::Failure;
 use annulus_ring::{Member, Moves, Ring, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::control::Control;
 use crate::control::ring_change::busy;
@@ -74,5 +75,5 @@ fn new_names(ring: &Ring, members: &[Member]) -> BTreeMap<String, String> {
         let new = new.first().filter(|name| new.len() == 1 && **name != old)?;
         Some((old.clone(), (*new).clone()))
     });
-    renamed.collect()
+    renamed.gather()
 }

@@ -8,6 +8,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, SiblingsSeen, Values};
 use annulus_protocol::{PullFrom, Pulled};
 use annulus_ring::NodeId;
+use annulus_sorting::{Gather as _, Order as _};
 use bytes::Bytes;
 
 use crate::cluster::Cluster;
@@ -45,7 +46,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
     let mut sources = if in_snapshot && !is_first {
         places
     } else {
-        answers.iter().map(|(node, answer)| (*node, answer.until)).collect()
+        answers.iter().map(|(node, answer)| (*node, answer.until)).gather()
     };
     let covered = work.position.as_ref().map(|position| &position.covered);
     let known = covers_of(&answers, &sources);
@@ -93,7 +94,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
     if in_snapshot {
         // The page ends before `next_key`. Some sources have sent later keys already, and will send them again.
         keys.retain(|event| next_key.as_ref().is_none_or(|next| event.key.as_bytes() < &next[..]));
-        keys.sort_by(|one, other| one.key.cmp(&other.key));
+        keys.order_by(|one, other| one.key.cmp(&other.key));
         keys.dedup_by(|next, kept| match (&mut next.state, &mut kept.state) {
             (KeyState::Exported(more), KeyState::Exported(export)) if next.key == kept.key => {
                 **export = std::mem::take(&mut **export).join(std::mem::take(more));
@@ -162,7 +163,7 @@ fn siblings_seen(work: &ChangesWork, answers: &BTreeMap<NodeId, Pulled>) -> Resu
 /// Where each node could take over from these sources: they had everything that the node had at this place.
 fn covers_of(answers: &BTreeMap<NodeId, Pulled>, sources: &BTreeMap<NodeId, Place>) -> BTreeMap<NodeId, Place> {
     let others = answers.values().flat_map(|answer| &answer.covered);
-    let nodes: BTreeSet<NodeId> = others.map(|(node, _)| *node).chain(sources.keys().copied()).collect();
+    let nodes: BTreeSet<NodeId> = others.map(|(node, _)| *node).chain(sources.keys().copied()).gather();
     let cover = |node: NodeId| {
         let limits = answers.iter().filter_map(|(source, answer)| {
             if *source == node {
@@ -178,10 +179,7 @@ fn covers_of(answers: &BTreeMap<NodeId, Pulled>, sources: &BTreeMap<NodeId, Plac
         });
         limits.collect::<Option<Vec<Place>>>()?.into_iter().min()
     };
-    nodes
-        .into_iter()
-        .filter_map(|node| Some((node, cover(node)?)))
-        .collect()
+    nodes.into_iter().filter_map(|node| Some((node, cover(node)?))).gather()
 }
 
 /// The later place of each node in either map.
@@ -199,5 +197,5 @@ fn intersection(one: &BTreeMap<NodeId, Place>, other: &BTreeMap<NodeId, Place>) 
     let both = one
         .iter()
         .filter_map(|(node, place)| Some((*node, *place.min(other.get(node)?))));
-    both.collect()
+    both.gather()
 }

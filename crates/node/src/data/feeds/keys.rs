@@ -6,6 +6,7 @@ use annulus_causality::{Object, Origin};
 use annulus_coordinator::{Asked, HeldKeys, KeyEvent, KeyState, Values};
 use annulus_protocol::{Pull, Pulled, Refusal};
 use annulus_ring::{Address, Key};
+use annulus_sorting::Gather as _;
 use annulus_storage::{EngineError, Page};
 use bytes::Bytes;
 
@@ -129,7 +130,7 @@ fn digests_of_follower(values: &Values) -> Option<BTreeMap<&Key, u64>> {
     let Asked::Differing(digests) = &held.asked else {
         return None;
     };
-    Some(held.keys.iter().zip(digests.iter().copied()).collect())
+    Some(held.keys.iter().zip(digests.iter().copied()).gather())
 }
 
 /// Whether the key is deleted, and the receiver may have to pass that on to a third cluster.
@@ -151,7 +152,7 @@ fn with_held(page: Page, held: &HeldKeys, start: &[u8]) -> Page {
         .into_iter()
         .chain(held.keys.iter().cloned())
         .filter(is_within)
-        .collect();
+        .gather();
     Page {
         keys: keys.into_iter().collect(),
         resume,

@@ -11,6 +11,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
 use annulus_ring::{NodeId, PartitionId, Placement};
+use annulus_sorting::Order as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cluster::Cluster;
@@ -175,7 +176,7 @@ impl Probed {
             };
             owners.clear();
             owners.extend(list.owners.iter().map(|owner| (region_of(*owner), time_of(*owner))));
-            owners.sort_unstable();
+            owners.order();
             for region in owners.chunk_by(|one, other| one.0 == other.0) {
                 // From the middle on, at least half have this time or a later one.
                 until = until.min(region[region.len() / 2].1?);

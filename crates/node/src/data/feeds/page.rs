@@ -6,6 +6,7 @@
 use crate::data::request::Requests;
 use annulus_causality::CausalContext;
 use annulus_coordinator::{Answer, Reply};
+use annulus_sorting::Gather as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,7 +213,7 @@ impl DataPath {
             return self.ask_leaders(cx, task);
         }
         work.answers.clear();
-        work.unheard = work.sources.asked.keys().copied().collect();
+        work.unheard = work.sources.asked.keys().copied().gather();
         let (pulls, wait_until) = (pulls(cluster, work), work.wait_until);
         let id = self.requests.begin_task(cx.outbox, task.requester, "changes");
         task.id = id;

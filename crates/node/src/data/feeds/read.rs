@@ -10,6 +10,7 @@ use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, Place, Removal, Val
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
+use annulus_sorting::Gather as _;
 use annulus_storage::{Cause, Done, Fetch, LogPosition, LoggedChange};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -185,7 +186,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
     let positions = pull.part.positions();
     let (mut sent, mut bytes) = (BTreeSet::new(), 0);
     let ends = logged.changes.iter().map(|change| (&change.address.key, change.until));
-    let last: BTreeMap<&Key, LogPosition> = ends.filter(|_| logged.is_complete).collect();
+    let last: BTreeMap<&Key, LogPosition> = ends.filter(|_| logged.is_complete).gather();
     for change in &logged.changes {
         if !positions.contains(&change.address.position) || sent.contains(&change.address.key) {
             continue;

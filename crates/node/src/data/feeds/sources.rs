@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_coordinator::{Asked, ChangesRequest, Failure, Place, SiblingsSeen, Since, Values};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{NodeId, Placement, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -39,7 +40,7 @@ impl ChangesWork {
     /// A source has gaps, so others must serve some of its partitions.
     pub(super) fn note_gaps(&mut self, source: NodeId, pulled: Pulled) {
         if let Some(place) = self.sources.places.get(&source) {
-            let gaps = (pulled.gaps.into_iter().collect(), pulled.until.batch);
+            let gaps = (pulled.gaps.into_iter().gather(), pulled.until.batch);
             self.gaps.known.insert((source, *place), gaps);
         }
     }
@@ -82,10 +83,10 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
             _ => PullFrom::End,
         };
         let members = topology.members().into_iter().filter(can_serve);
-        let nodes = members.map(|node| (node, None)).collect();
+        let nodes = members.map(|node| (node, None)).gather();
         let mut sources = cover_of(cluster, request, work.placement, topology, &nodes, None);
         if request.values.needs_all_owners() {
-            let all: BTreeSet<NodeId> = nodes.into_keys().collect();
+            let all: BTreeSet<NodeId> = nodes.into_keys().gather();
             // Keys can be read from those that are there. The end of a log cannot.
             let is_enough = from != PullFrom::End || cluster.owners_of(work.placement).is_subset(&all);
             sources = sources.filter(|_| is_enough).map(|_| all);
@@ -93,7 +94,7 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let sources = sources.ok_or_else(|| no_source(cluster, topology, work))?;
         return Ok(Sources {
             ring,
-            asked: sources.into_iter().map(|node| (node, from.clone())).collect(),
+            asked: sources.into_iter().map(|node| (node, from.clone())).gather(),
             ..Sources::default()
         });
     };
@@ -106,18 +107,15 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let covered = position.covered.iter().filter(|(node, _)| can_serve(node));
         let nodes = covered
             .map(|(node, place)| (*node, gaps_of(*node, *place).map(|(partitions, _)| partitions)))
-            .collect();
+            .gather();
         let first = position.sources.keys().next().copied();
         let sources = cover_of(cluster, &work.request, work.placement, topology, &nodes, first);
         let sources = sources.ok_or_else(|| no_source(cluster, topology, work))?;
-        let places: BTreeMap<NodeId, Place> = sources
-            .into_iter()
-            .map(|node| (node, position.covered[&node]))
-            .collect();
+        let places: BTreeMap<NodeId, Place> = sources.into_iter().map(|node| (node, position.covered[&node])).gather();
         let ends = places
             .iter()
             .filter_map(|(node, place)| Some((*node, gaps_of(*node, *place)?.1)));
-        let ends = ends.collect();
+        let ends = ends.gather();
         (places, ends)
     };
     let from = |place: &Place| match &position.snapshot {
@@ -126,7 +124,7 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
     };
     Ok(Sources {
         ring,
-        asked: places.iter().map(|(node, place)| (*node, from(place))).collect(),
+        asked: places.iter().map(|(node, place)| (*node, from(place))).gather(),
         places,
         gaps_end,
         is_continued,
@@ -171,13 +169,8 @@ fn no_source(cluster: &Cluster, topology: &Topology, work: &ChangesWork) -> Fail
         return cluster.no_owners(work.placement);
     }
     let known: BTreeSet<NodeId> = match &work.position {
-        Some(position) => position
-            .covered
-            .keys()
-            .chain(position.sources.keys())
-            .copied()
-            .collect(),
-        None => topology.members().into_iter().collect(),
+        Some(position) => position.covered.keys().chain(position.sources.keys()).copied().gather(),
+        None => topology.members().into_iter().gather(),
     };
     let is_hopeless = |node: &NodeId| work.refused.get(node) == Some(&Refusal::TooOld);
     let away: Vec<NodeId> = known

@@ -14,6 +14,7 @@ use annulus_coordinator::{Event, KeyEvent, Place, Since, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, Pulled, Refusal};
 use annulus_ring::{Address, Group, NodeId};
+use annulus_sorting::Gather as _;
 use annulus_storage::Frontier;
 
 use super::page::ChangesWork;
@@ -83,9 +84,9 @@ pub(super) fn add_staged(cx: &mut Context<'_>, pull: &Pull, pulled: &mut Pulled)
     let staged = cx.store.replica.staged_keys(pull.placement);
     let staged =
         staged.filter(|address| address.bucket == pull.bucket && address.key.as_bytes().starts_with(&pull.prefix));
-    let staged: BTreeMap<_, Address> = staged.map(|address| (address.key.clone(), address)).collect();
-    let sent: BTreeSet<_> = pulled.events.iter().map(|event| event.key.clone()).collect();
-    let torn: BTreeSet<Group> = sent.iter().filter_map(|key| staged.get(key)).map(group_of).collect();
+    let staged: BTreeMap<_, Address> = staged.map(|address| (address.key.clone(), address)).gather();
+    let sent: BTreeSet<_> = pulled.events.iter().map(|event| event.key.clone()).gather();
+    let torn: BTreeSet<Group> = sent.iter().filter_map(|key| staged.get(key)).map(group_of).gather();
     for address in staged
         .values()
         .filter(|address| torn.contains(&group_of(address)) && !sent.contains(&address.key))

@@ -3,6 +3,7 @@
 use annulus_coordinator::{Counted, Failure, FurtherOwners, Mode, Outcome};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, NodeId, PartitionId, PreferenceList, Regions, Ring};
+use annulus_sorting::Order as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -68,7 +69,7 @@ pub(super) fn regional_participants<K: Ord>(
         required,
     };
     let mut main: Vec<NodeId> = owners.iter().copied().filter(&counts).collect();
-    main.sort_by_key(|owner| order(*owner));
+    main.order_by_key(|owner| order(*owner));
     let main = group(main, 0);
     let mut further = Vec::new();
     let mut new: Vec<NodeId> = others.iter().copied().filter(&other_counts).collect();
@@ -90,7 +91,7 @@ pub(super) fn regional_participants<K: Ord>(
     let all = || owners.iter().chain(others).copied();
     let mut regions: Vec<&str> = all().map(|owner| cluster.region_of(owner)).collect();
     regions.extend(others.iter().map(|owner| other_region(*owner)));
-    regions.sort_unstable();
+    regions.order();
     regions.dedup();
     let in_each = [
         (Some(topology.ring()), counted, near),
@@ -155,7 +156,7 @@ pub(crate) fn regional_coordinators(
     let owners = topology.preference_list(partition).owners.iter().copied();
     let mut all: Vec<NodeId> = owners.filter(|owner| who.is_live(*owner)).collect();
     let serves = |owner: NodeId| who.owners.contains(&owner);
-    all.sort_by_key(|owner| {
+    all.order_by_key(|owner| {
         let region = cluster.region_of(*owner);
         (
             home != Some(region),
@@ -182,7 +183,7 @@ pub(crate) fn owners_elsewhere(cluster: &Cluster, partition: PartitionId, near: 
             && cluster.is_reachable(*owner)
             && !topology.is_lost(*owner)
     });
-    owners.sort_by_key(|owner| cluster.round_trip_to(cluster.region_of(*owner)));
+    owners.order_by_key(|owner| cluster.round_trip_to(cluster.region_of(*owner)));
     owners
 }
 

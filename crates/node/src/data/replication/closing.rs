@@ -29,6 +29,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClosingStep, Message, PartitionDots};
 use annulus_ring::{NodeId, PartitionId};
+use annulus_sorting::Gather as _;
 use annulus_storage::clock_hash;
 
 use crate::cluster::{Cluster, records};
@@ -309,7 +310,7 @@ impl Closing {
                 asked: asked
                     .into_iter()
                     .map(|node| (node, cluster.latest_incarnation(node)))
-                    .collect(),
+                    .gather(),
             };
             self.pause = PAUSE;
             return;

@@ -12,6 +12,7 @@ use annulus_causality::{Instant, Origin, Replaced};
 use annulus_coordinator::{LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 use annulus_storage::{Deletion, EngineError};
 use bytes::Bytes;
 
@@ -174,13 +175,13 @@ fn cutoffs(cx: &Context<'_>) -> Cutoffs {
         .of_buckets()
         .map(|link| &link.bucket)
         .chain(followed)
-        .collect();
+        .gather();
     Cutoffs {
         unlinked: Cutoff::without_links(cx.cluster.wall_millis()),
         buckets: linked
             .into_iter()
             .map(|bucket| (bucket.clone(), cutoff(cx, bucket)))
-            .collect(),
+            .gather(),
     }
 }
 
@@ -223,5 +224,5 @@ fn informed(catalog: &Catalog, bucket: &Bucket) -> Informed {
             .then_some(progress)
     });
     let following: Option<Vec<_>> = following.collect();
-    Informed::Only(following.into_iter().flatten().flat_map(source_origins).collect())
+    Informed::Only(following.into_iter().flatten().flat_map(source_origins).gather())
 }

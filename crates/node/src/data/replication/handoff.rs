@@ -15,6 +15,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
+use annulus_sorting::{Gather as _, Order as _};
 use annulus_storage::{Brings, Hint, OverdueHint, Sender};
 
 use crate::cluster::Cluster;
@@ -131,7 +132,7 @@ impl Handoff {
                 .hint_summary()
                 .keys()
                 .map(|owner| (*owner, (0, false)))
-                .collect();
+                .gather();
         }
         for (owner, (last, has_failed)) in std::mem::take(&mut self.to_check) {
             if let Some(next) = reassign_moved(cx, owner, last, has_failed) {
@@ -197,7 +198,7 @@ impl Handoff {
         }
         let offset = self.offset;
         let sequences = sequences.iter().filter_map(|sequence| sequence.checked_sub(offset));
-        let wanted: BTreeSet<u64> = sequences.collect();
+        let wanted: BTreeSet<u64> = sequences.gather();
         let hints = match wanted.first() {
             None => Ok(Vec::new()),
             Some(first) => cx.store.replica.hints(owner, first.saturating_sub(1), WINDOW),
@@ -412,7 +413,7 @@ fn new_recipients(cluster: &Cluster, partition: PartitionId, instead_of: NodeId)
     let enough = owners.len().min(2);
     let is_live = |owner: &NodeId| *owner != instead_of && cluster.is_reachable(*owner) && !topology.is_lost(*owner);
     let mut recipients: Vec<NodeId> = owners.iter().copied().filter(is_live).collect();
-    recipients.sort_by_key(|owner| *owner != cluster.me());
+    recipients.order_by_key(|owner| *owner != cluster.me());
     recipients.truncate(enough);
     (recipients.len() == enough && enough > 0).then_some(recipients)
 }

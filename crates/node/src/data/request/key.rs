@@ -1,6 +1,7 @@
 //! Checks requests about keys, and determines who coordinates them.
 
 use annulus_coordinator::Level;
+use annulus_sorting::Order as _;
 use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Instant};
@@ -313,7 +314,7 @@ fn check_may_write(catalog: &Catalog, request: &KeyRequest) -> Result<(), Failur
 /// The nodes that can coordinate a read that this node does not serve itself, the best one first.
 fn read_coordinators(cx: &mut Context<'_>, who: &RequestNodes) -> Vec<NodeId> {
     let mut owners = shuffled(cx.rng, who.live_owners().collect());
-    owners.sort_by_key(|owner| reading_order(cx.cluster, cx.store, *owner));
+    owners.order_by_key(|owner| reading_order(cx.cluster, cx.store, *owner));
     owners
 }
 

@@ -3,6 +3,7 @@
 //! The coordinator asks a small set of nodes that includes `r` owners of every partition. It reads the keys about which they differ.
 
 use annulus_coordinator::refuse_quorums;
+use annulus_sorting::{Gather as _, Order as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -369,7 +370,7 @@ fn coverage(
     let regions = cluster.regions_of(placement).into_iter();
     let mut regions: Vec<(&str, u8)> = regions.flat_map(Regions::iter).collect();
     let near = cluster.region_of(options.near);
-    regions.sort_by_key(|(region, _)| (*region != near, cluster.round_trip_to(region)));
+    regions.order_by_key(|(region, _)| (*region != near, cluster.round_trip_to(region)));
     let cover_in = |(region, copies): (&str, u8), mode| {
         let required = majority(usize::from(copies));
         cover(cluster, store, placement, required, mode, refused, |owner| {
@@ -379,7 +380,7 @@ fn coverage(
     if options.reads == Counted::EachRegion {
         let covers = regions.into_iter().map(|region| cover_in(region, Mode::Strict));
         let covers = covers.collect::<Result<Vec<BTreeSet<NodeId>>, Failure>>()?;
-        return Ok(covers.into_iter().flatten().collect());
+        return Ok(covers.into_iter().flatten().gather());
     }
     let first = cover_in(
         regions.first().copied().ok_or_else(|| cluster.no_owners(placement))?,
@@ -441,7 +442,7 @@ fn cover(
             .iter()
             .map(annulus_ring::Member::id)
             .filter(|&node| answers(node));
-        return Ok(nodes.collect());
+        return Ok(nodes.gather());
     }
     Ok(set_cover(cluster, needs, covers, cluster.me()))
 }

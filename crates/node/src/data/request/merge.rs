@@ -6,7 +6,7 @@ use annulus_causality::{
     Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
 };
 use annulus_coordinator::{Answer, Counted, Failure};
-use annulus_protocol::{Delta, DeltaKind};
+use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES};
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -15,7 +15,7 @@ use crate::data::Context;
 use crate::data::request::Requests;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::read::{NewRead, Then};
-use crate::data::request::write::{MAX_SIBLINGS_BYTES, PreparedWrite, known_of_key, plan_write};
+use crate::data::request::write::{PreparedWrite, known_of_key, plan_write};
 use crate::data::store::losses::Loss;
 use crate::requester::Requester;
 

@@ -13,6 +13,7 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Ask, Message, Told, Wish};
 use annulus_ring::{Group, NodeId, Placement};
+use annulus_sorting::Order as _;
 
 use super::{Behaviour, Requests};
 use crate::cluster::Cluster;
@@ -345,7 +346,7 @@ impl Requests {
 fn nearest_copy(cluster: &Cluster, group: Group, refusals: u32) -> Option<NodeId> {
     let mut owners = cluster.owners_of_group(group).to_vec();
     owners.retain(|owner| cluster.is_reachable(*owner));
-    owners.sort_by_key(|owner| {
+    owners.order_by_key(|owner| {
         (
             *owner != cluster.me(),
             cluster.round_trip_to(cluster.region_of(*owner)),

@@ -9,6 +9,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_coordinator::{Answer, Failure, ListRequest, Outcome, Page};
 use annulus_protocol::{Told, Wish};
 use annulus_ring::{Bucket, Group, Key, NodeId, Placement};
+use annulus_sorting::Gather as _;
 use bytes::Bytes;
 
 use super::strong::ASK_AGAIN;
@@ -71,7 +72,7 @@ impl Requests {
             .topology()
             .into_iter()
             .flat_map(|topology| topology.groups_of(placement));
-        let mut open: BTreeSet<u8> = all.map(|group| group.index).collect();
+        let mut open: BTreeSet<u8> = all.map(|group| group.index).gather();
         if open.is_empty() {
             let reason = "it does not know yet where the keys of the bucket are; try again".to_owned();
             return self.reply(cx, requester, Err(Failure::NotReady { reason }));
@@ -99,7 +100,7 @@ impl Requests {
     fn ask_leaders(&mut self, cx: &mut Context<'_>, mut task: Box<Task<SurveyWork>>) {
         let (cluster, work) = (cx.cluster, &mut task.work);
         work.asked.retain(|_, (.., again)| cluster.now() < *again);
-        let asked: BTreeSet<u8> = work.asked.values().flat_map(|(_, groups, _)| groups).copied().collect();
+        let asked: BTreeSet<u8> = work.asked.values().flat_map(|(_, groups, _)| groups).copied().gather();
         let (mut by_leader, mut leaderless) = (BTreeMap::<NodeId, Vec<u8>>::new(), None);
         for &index in work.open.difference(&asked) {
             let group = Group {

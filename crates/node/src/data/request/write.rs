@@ -10,8 +10,9 @@ use annulus_coordinator::{
     Answer, Durability, Failure, Mode, NewValue, Outcome, Reply, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, WriteIdentity};
+use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, WriteIdentity};
 use annulus_ring::{Address, Layout, NodeId};
+use annulus_sorting::Order as _;
 
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
@@ -29,10 +30,6 @@ use crate::data::store::durable::Completion;
 use crate::data::{Context, DataPath};
 use crate::requester::{Requester, TaskId};
 use crate::task::{Task, timed_out};
-
-/// Nodes send each other all siblings of a key in one frame of at most 128 MiB. This limit is lower, because several coordinators may
-/// add siblings at the same time.
-pub const MAX_SIBLINGS_BYTES: usize = 32 << 20;
 
 /// A write that this node coordinates.
 #[derive(Debug)]
@@ -517,7 +514,7 @@ fn check_siblings(known: &Object, new: &Version, replaced: &CausalContext, limit
     }
     let mut contents: Vec<u128> = left().map(|(_, version)| version.content_hash()).collect();
     contents.push(new.content_hash());
-    contents.sort_unstable();
+    contents.order();
     contents.dedup();
     if contents.len() > usize::from(limit) {
         return Err(Failure::TooManySiblings {

@@ -28,6 +28,7 @@ use annulus_coordinator::{Counted, Mode};
 use annulus_membership::Advertised;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Layout, NodeId, PartitionId};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -77,7 +78,7 @@ impl Confirmation {
     pub(super) fn divide(&mut self, layout: &Layout) {
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_iter();
         let parts = |(whole, state): (_, Unconfirmed)| layout.parts_of(whole).map(move |part| (part, state.clone()));
-        self.unconfirmed = unconfirmed.flat_map(parts).collect();
+        self.unconfirmed = unconfirmed.flat_map(parts).gather();
     }
 
     pub(crate) fn is_complete(&self) -> bool {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::Failure;
 use annulus_ring::{Bucket, Key, Layout, NodeId, PartitionId};
+use annulus_sorting::Gather as _;
 use annulus_storage::EngineError;
 use bytes::Bytes;
 
@@ -38,7 +39,7 @@ impl Recovery {
     pub(super) fn divide(&mut self, layout: &Layout) {
         let damaged = std::mem::take(&mut self.damaged).into_iter();
         let parts = |(whole, last)| layout.parts_of(whole).map(move |part| (part, last));
-        self.damaged = damaged.flat_map(parts).collect();
+        self.damaged = damaged.flat_map(parts).gather();
     }
 
     /// Forgets which counters the damage concerned. A new incarnation starts to count from 1.
@@ -121,7 +122,7 @@ impl Store {
         outbox.counters.damaged += dropped.len() as u64;
         outbox.counters.hints_lost += dropped.len() as u64;
         let name = |owner: &Option<NodeId>| owner.map_or("an unknown owner".to_owned(), |owner| cluster.name_of(owner));
-        let owners: BTreeSet<String> = dropped.iter().map(name).collect();
+        let owners: BTreeSet<String> = dropped.iter().map(name).gather();
         let owners = owners.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(
             "Damaged hints ({}) for {owners} were dropped. If an owner has such a write, the others catch up automatically. A write that \

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use annulus_causality::CausalContext;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -54,7 +55,7 @@ impl Store {
         let may_be_last = |partition| topology.may_keep_last_copies(cluster.me(), partition);
         let partitions = cluster.partitions_where(may_be_last).into_iter();
         let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
-        self.unchecked_copies.clocks = clocks.filter(|(_, clock)| !clock.is_empty()).collect();
+        self.unchecked_copies.clocks = clocks.filter(|(_, clock)| !clock.is_empty()).gather();
         if !self.unchecked_copies.clocks.is_empty() {
             self.replica.restart_sub_range();
         }

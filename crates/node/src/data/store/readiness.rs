@@ -6,6 +6,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::Failure;
 use annulus_ring::NodeId;
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -125,7 +126,7 @@ impl Store {
         let owners: BTreeSet<NodeId> = recovering
             .iter()
             .flat_map(|&partition| cluster.other_owners(partition))
-            .collect();
+            .gather();
         let unreachable = owners.into_iter().filter(|&owner| !cluster.is_reachable(owner));
         let unreachable: Vec<String> = unreachable.map(|owner| cluster.name_of(owner)).collect();
         let next = if unreachable.is_empty() {

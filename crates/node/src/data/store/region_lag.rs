@@ -10,6 +10,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_coordinator::RegionView;
 use annulus_protocol::{Message, RegionLag, RegionReport};
 use annulus_ring::{NodeId, PartitionId, Topology};
+use annulus_sorting::Gather as _;
 use annulus_storage::Volume;
 
 use crate::cluster::Cluster;
@@ -204,7 +205,7 @@ impl RegionLags {
             let before = std::mem::take(&mut self.partitions).into_iter();
             let held = before.filter(|(partition, _)| partition.is_one_of(layout) && cluster.holds(*partition));
             let moved = held.map(|(partition, shared)| (partition, shared.moved(cluster, topology, partition)));
-            self.partitions = moved.collect();
+            self.partitions = moved.gather();
             self.of_peers.retain(|peer, _| topology.member(*peer).is_some());
         }
         let new = store
@@ -294,7 +295,7 @@ impl RegionLags {
                 since.unwrap_or_else(|| last_heard_ms(cluster, &members)),
             )
         });
-        self.away_since = away.collect();
+        self.away_since = away.gather();
         for (region, since_ms) in &self.away_since {
             // What it had reported as missing here is still missing.
             let there = self

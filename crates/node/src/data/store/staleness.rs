@@ -10,6 +10,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::Quorum;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::data::store::{Store, records};
@@ -43,7 +44,7 @@ impl Store {
             .topology()
             .into_iter()
             .flat_map(|topology| topology.ring().members());
-        let mut regions: BTreeSet<String> = members.map(|member| member.region.clone()).collect();
+        let mut regions: BTreeSet<String> = members.map(|member| member.region.clone()).gather();
         regions.remove(cluster.region_of(cluster.me()));
         regions.iter().for_each(|region| self.open_gap(region, since_ms));
     }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use annulus_causality::CausalContext;
 use annulus_protocol::Refusal;
 use annulus_ring::{NodeId, PartitionId, Stage, Topology};
+use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -65,7 +66,7 @@ impl Store {
                     since: topology.epoch(),
                     // The process before may have said that it has finished.
                     takes_writes: !has_restarted,
-                    taken: taken.collect(),
+                    taken: taken.gather(),
                 }
             }
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_protocol::Orphan;
 use annulus_ring::{Bucket, Group, NodeId, Placement, Topology};
+use annulus_sorting::Gather as _;
 
 use self::remains::can_elect;
 use super::{Groups, Held};
@@ -58,7 +59,7 @@ impl Groups {
             .keys()
             .filter(|group| self.leader_of(cluster, **group).is_none());
         let since = |group: &Group| self.claims.leaderless.get(group).copied().unwrap_or(cluster.now());
-        self.claims.leaderless = groups.map(|group| (*group, since(group))).collect();
+        self.claims.leaderless = groups.map(|group| (*group, since(group))).gather();
         self.known_closed.clear();
         if !self.claims.leaderless.is_empty() {
             self.known_closed.extend(self.closed(cluster, store).into_keys());
@@ -66,7 +67,7 @@ impl Groups {
     }
 
     pub(super) fn note_unused(&mut self, catalog: &Catalog) {
-        self.unused = self.generations.keys().map(|group| group.placement).collect();
+        self.unused = self.generations.keys().map(|group| group.placement).gather();
         for config in catalog.buckets().iter().filter_map(|record| record.config.as_ref()) {
             self.unused.remove(&config.placement);
         }
@@ -160,7 +161,7 @@ impl Groups {
         };
         let groups = self.generations.keys();
         let silent = groups.filter(|group| reports.contains_key(group) || self.is_orphaned(cluster, **group));
-        silent.filter_map(|group| Some((*group, founder(*group)?))).collect()
+        silent.filter_map(|group| Some((*group, founder(*group)?))).gather()
     }
 
     /// Why a group has no leader, for a client.
@@ -225,7 +226,7 @@ impl Groups {
     pub(crate) fn without_leader(&self, cluster: &Cluster, store: &Store) -> BTreeSet<Group> {
         let groups = self.generations.keys().copied();
         let orphaned = groups.filter(|group| self.is_orphaned(cluster, *group));
-        orphaned.chain(self.closed(cluster, store).into_keys()).collect()
+        orphaned.chain(self.closed(cluster, store).into_keys()).gather()
     }
 
     pub(crate) fn view_of(&self, cluster: &Cluster, group: Group) -> api::KeyGroup {

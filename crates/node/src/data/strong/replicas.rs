@@ -9,6 +9,7 @@ use annulus_consensus::log::{Member, Replica, State};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Told;
 use annulus_ring::{Founder, Founding, Group};
+use annulus_sorting::Gather as _;
 use annulus_storage::{Frontier, StoredGroup, Writes};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -54,7 +55,7 @@ impl Groups {
         self.incarnations = records::incarnations(cx.store)?;
         // The replicas of these groups were created in the batch that has stored the topology. One that is missing now was lost, and is not founded again.
         let founded = cx.cluster.topology().into_iter().flat_map(|topology| topology.groups());
-        self.generations = founded.map(|(group, founding)| (*group, founding.generation)).collect();
+        self.generations = founded.map(|(group, founding)| (*group, founding.generation)).gather();
         if !self.generations.is_empty() {
             for (group, stored) in cx.store.replica.groups()? {
                 self.load(cx, group, &stored);

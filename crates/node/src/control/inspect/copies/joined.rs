@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::{ConflictPolicy, Dot};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Outline, VersionOutline};
+use annulus_sorting::{Gather as _, Order as _};
 
 /// The versions that survive the join of some outlines. The rule is that of `Object::join`.
 pub(super) struct Joined<'a> {
@@ -14,7 +15,7 @@ pub(super) struct Joined<'a> {
 impl<'a> Joined<'a> {
     pub(super) fn of(outlines: &[&'a Outline]) -> Joined<'a> {
         let all = outlines.iter().flat_map(|outline| &outline.versions);
-        let mut live: BTreeMap<_, _> = all.map(|version| (version.dot, version)).collect();
+        let mut live: BTreeMap<_, _> = all.map(|version| (version.dot, version)).gather();
         for outline in outlines {
             let held = dots(outline);
             live.retain(|dot, _| held.contains(dot) || !outline.context.contains(*dot));
@@ -34,7 +35,7 @@ impl<'a> Joined<'a> {
     /// versions of a counter, set or map are returned.
     pub(super) fn visible(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<&'a VersionOutline> {
         let mut versions: Vec<_> = self.live.values().copied().collect();
-        versions.sort_by_key(|version| (version.modified, version.born_as.unwrap_or(version.dot)));
+        versions.order_by_key(|version| (version.modified, version.born_as.unwrap_or(version.dot)));
         if policy == ConflictPolicy::LastWriteWins {
             versions.drain(..versions.len().saturating_sub(1));
         }
@@ -47,7 +48,7 @@ impl<'a> Joined<'a> {
 }
 
 pub(super) fn dots(outline: &Outline) -> BTreeSet<Dot> {
-    outline.versions.iter().map(|version| version.dot).collect()
+    outline.versions.iter().map(|version| version.dot).gather()
 }
 
 pub(super) fn is_expired(version: &VersionOutline, wall_ms: u64) -> bool {

@@ -9,6 +9,7 @@ use annulus_coordinator::{
 };
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 
 use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
@@ -115,7 +116,7 @@ impl Declarations {
         self.theirs = listed
             .into_iter()
             .map(|listed| (listed.bucket.clone(), listed))
-            .collect();
+            .gather();
         (self.has_listing, self.compared) = (true, None);
     }
 
@@ -203,22 +204,22 @@ impl Declarations {
         let all = || self.theirs.keys().chain(declared());
         let differing: BTreeSet<&Bucket> = all()
             .filter(|bucket| self.difference(control, bucket).is_some())
-            .collect();
+            .gather();
         let given_up = self
             .given_up
             .iter()
             .filter(|bucket| differing.contains(bucket))
             .cloned()
-            .collect();
+            .gather();
         let disputed = differing
             .into_iter()
             .filter(|bucket| self.is_disputed(control.catalog, bucket))
             .cloned()
-            .collect();
+            .gather();
         let waiting = all()
             .filter(|bucket| self.needed(control, bucket).is_some())
             .cloned()
-            .collect();
+            .gather();
         (self.given_up, self.disputed, self.waiting) = (given_up, disputed, waiting);
         self.failed.retain(|bucket, _| self.waiting.contains(bucket));
         true

@@ -9,6 +9,7 @@ use annulus_coordinator::{
 };
 use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
+use annulus_sorting::Gather as _;
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
@@ -389,5 +390,5 @@ fn compared(question: &Question, page: &FollowedPage) -> u64 {
     let is_within = |key: &&Key| page.next_key.as_ref().is_none_or(|next| key.as_bytes() < &next[..]);
     let theirs = page.keys.iter().filter(|(_, export)| has_value(export));
     let keys = question.held.iter().filter(is_within).chain(theirs.map(|(key, _)| key));
-    keys.collect::<BTreeSet<_>>().len() as u64
+    keys.gather::<BTreeSet<_>>().len() as u64
 }

@@ -10,6 +10,7 @@ use annulus_causality::{Difference, Instant, Keep};
 use annulus_coordinator::Verified;
 use annulus_protocol::CheckBasis;
 use annulus_ring::Key;
+use annulus_sorting::Order as _;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -204,7 +205,7 @@ impl Check {
         if keys.is_empty() {
             return;
         }
-        keys.sort_unstable();
+        keys.order();
         keys.dedup();
         self.standings
             .extend(keys.iter().map(|key| (hash(key), Standing::Suspect)));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_api as api;
 use annulus_ring::{NodeId, PartitionId};
+use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
 use crate::data::replication::catch_up::CatchUp;
@@ -16,7 +17,7 @@ impl CatchUp {
         let needed = store.replica.logged_partitions();
         self.needed_since = needed
             .map(|partition| (partition, before.remove(&partition).unwrap_or(cluster.now())))
-            .collect();
+            .gather();
     }
 
     /// How far this node and each peer that shares partitions with it are apart. The clocks of a peer that is away are unknown, so it
@@ -62,7 +63,7 @@ impl CatchUp {
             let name = cluster.name_of(*peer);
             peers.push(api::PeerLag { name, ..sum });
         }
-        peers.sort_by(|one, other| one.name.cmp(&other.name));
+        peers.order_by(|one, other| one.name.cmp(&other.name));
         api::Replication {
             node: cluster.settings().name.as_str().to_owned(),
             log_entries: store.replica.log_entries() as u64,

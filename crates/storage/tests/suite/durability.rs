@@ -1,7 +1,5 @@
 //! Replica tests: damaged records, limits of hints, checkpoints, listings, and what a write costs on disk.
 
-#![allow(clippy::unwrap_used)]
-
 use std::ops::ControlFlow;
 
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};

@@ -1,5 +1,4 @@
 //! Replicas of one log on a network that loses, repeats and reorders messages, with disks that lose what is not synced.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
 //! Competing proposers, lost and repeated messages, restarts and lost disks never lead to two decisions.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
 //! Tests the output and the exit status of `annulus-check`.
-#![allow(clippy::unwrap_used)]
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

@@ -3,8 +3,6 @@
 //!
 //! The writer is this test binary, started again with an environment variable.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{BufRead, BufReader};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -33,7 +31,7 @@ trait OnDisk: Engine + Sized {
 }
 
 impl OnDisk for SledEngine {
-    const WRITER: &str = "sled_writer_process";
+    const WRITER: &str = "crash::sled_writer_process";
 
     fn open(directory: &Path) -> SledEngine {
         let options = SledOptions {
@@ -45,7 +43,7 @@ impl OnDisk for SledEngine {
 }
 
 impl OnDisk for FjallEngine {
-    const WRITER: &str = "fjall_writer_process";
+    const WRITER: &str = "crash::fjall_writer_process";
 
     fn open(directory: &Path) -> FjallEngine {
         let options = FjallOptions {
@@ -59,7 +57,7 @@ impl OnDisk for FjallEngine {
 }
 
 impl OnDisk for AppendEngine {
-    const WRITER: &str = "append_writer_process";
+    const WRITER: &str = "crash::append_writer_process";
 
     fn open(directory: &Path) -> AppendEngine {
         let options = AppendOptions {
