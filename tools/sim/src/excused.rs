@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_checker::{Action, Counted, Operation, Outcome, Replaces};
+use annulus_sorting::Gather as _;
 
 use crate::losses::Left;
 
@@ -35,7 +36,7 @@ fn has_lost_context(write: &Operation, left: &BTreeMap<u64, Left>) -> bool {
 /// A session that has seen a lost write may later see older values. So the keys of lost writes are excluded from the session checks.
 pub(crate) fn forget_sessions(operations: &mut [Operation], left: &BTreeMap<u64, Left>) {
     let is_lost = |operation: &&Operation| has_lost_context(operation, left);
-    let keys: BTreeSet<String> = operations.iter().filter(is_lost).map(|lost| lost.key.clone()).collect();
+    let keys: BTreeSet<String> = operations.iter().filter(is_lost).map(|lost| lost.key.clone()).gather();
     for operation in operations.iter_mut().filter(|operation| keys.contains(&operation.key)) {
         operation.session = None;
     }

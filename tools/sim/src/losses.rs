@@ -12,6 +12,7 @@ use annulus_coordinator::Operation;
 use annulus_node::Node;
 use annulus_protocol::Message;
 use annulus_ring::{Address, Layout, MAX_HALVINGS, NodeId, PartitionId, Topology};
+use annulus_sorting::Gather as _;
 use annulus_storage::{Engine, Replica};
 
 use crate::clients::read_value;
@@ -149,7 +150,7 @@ impl Losses {
         let Some(unnoticed) = self.unnoticed.get_mut(&node) else {
             return Dots::new();
         };
-        let noticed: Dots = unnoticed.extract_if(.., |part, _| is_recovering(*part)).collect();
+        let noticed: Dots = unnoticed.extract_if(.., |part, _| is_recovering(*part)).gather();
         self.noticed.entry(node).or_default().extend(noticed.keys());
         noticed
     }
@@ -165,7 +166,7 @@ impl Losses {
         let left = self.held_by(others, disk.owner(), (layout, topology));
         let owned = Held::on(disk.copy(), layout, Damage::Ignored).owned.into_iter();
         let since = owned.filter_map(|(part, dots)| Some((part, dots.difference(noticed.get(&part)?))));
-        self.record_contexts(since.collect(), &left);
+        self.record_contexts(since.gather(), &left);
     }
 
     /// Records those of these writes of which no disk that is left knows what they have replaced.
@@ -202,7 +203,7 @@ impl Losses {
                 held.stand_in((layout, topology), node, lost);
             }
             let noticed = self.noticed.get(&node).into_iter().flatten();
-            held.reduced = noticed.filter(|part| held.recovering.contains(part)).copied().collect();
+            held.reduced = noticed.filter(|part| held.recovering.contains(part)).copied().gather();
             held
         };
         others.map(of_other).collect()

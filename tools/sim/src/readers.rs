@@ -10,6 +10,7 @@ use annulus_coordinator::{
     Answer, ChangesPage, ChangesRequest, Event, Failure, KeyState, MAX_CHANGES, Part, Reply, Request, Since, Values,
 };
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -147,7 +148,7 @@ impl Readers {
         let mut stored: BTreeMap<&str, Contents> = BTreeMap::new();
         for last in finals.iter().filter(|last| !last.values.is_empty()) {
             if let Some((bucket, key)) = last.key.split_once('/') {
-                let values = last.values.iter().copied().collect();
+                let values = last.values.iter().copied().gather();
                 stored.entry(bucket).or_default().insert(key.to_owned(), values);
             }
         }
@@ -256,7 +257,7 @@ impl Reader {
                     match &event.state {
                         KeyState::Present { versions, .. } => {
                             let values = versions.iter().map(|version| read_value(&version.value));
-                            contents.insert(key, values.collect());
+                            contents.insert(key, values.gather());
                         }
                         KeyState::Absent { .. } => _ = contents.remove(&key),
                         KeyState::Exported(_) | KeyState::Digest(_) | KeyState::Object(_) => {

@@ -16,6 +16,7 @@ use annulus_coordinator::{
     Answer, BACKUP_CONSUMER_PREFIX, BackedUp, BackupRequest, BucketView, ConsumerName, Reply, Request,
 };
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -206,7 +207,7 @@ impl Source for Own {
             .buckets
             .iter()
             .map(|view| (view.bucket.as_str().to_owned(), kind(view)))
-            .collect();
+            .gather();
         Ok(Survey {
             cluster: survey.cluster,
             wall_ms: at_ms,

@@ -3,6 +3,7 @@
 
 use annulus_api as api;
 use annulus_coordinator::Request;
+use annulus_sorting::Order as _;
 
 use super::{Dice, Fault, Weakens, between, cut, mend, put_down, put_up};
 use crate::disk::Disk;
@@ -29,7 +30,7 @@ struct Cast {
 impl Cast {
     fn draw(world: &World, dice: &mut Dice) -> Cast {
         let mut nodes = dice.shuffled(world);
-        nodes.sort_by_key(|node| *node >= world.founders);
+        nodes.order_by_key(|node| *node >= world.founders);
         Cast {
             alone: nodes[0],
             copying: nodes[1],

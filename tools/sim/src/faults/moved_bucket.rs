@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use annulus_api as api;
 use annulus_coordinator::{BucketPatch, Patch, Request};
 use annulus_ring::{Bucket, Topology};
+use annulus_sorting::Gather as _;
 
 use super::{Dice, Fault};
 use crate::queue::{Nanos, SECOND};
@@ -103,9 +104,9 @@ fn request(world: &World, topology: &Topology, dice: &mut Dice) -> Option<Reques
         let buckets = world.movable.iter().map(ToString::to_string);
         if dice.chance(30) {
             let n = copies(topology, dice);
-            change.n = buckets.map(|bucket| (bucket, n)).collect();
+            change.n = buckets.map(|bucket| (bucket, n)).gather();
         } else {
-            change.regions = buckets.map(|bucket| (bucket, regions.clone())).collect();
+            change.regions = buckets.map(|bucket| (bucket, regions.clone())).gather();
         }
         return Some(Request::ChangeRing(change));
     }

@@ -3,6 +3,7 @@
 use annulus_api as api;
 use annulus_coordinator::{BucketPatch, Patch, Request};
 use annulus_ring::Bucket;
+use annulus_sorting::Gather as _;
 
 use super::{Dice, Fault};
 use crate::queue::{Nanos, SECOND};
@@ -54,7 +55,7 @@ impl Fault for MovedVoters {
             let first = dice.index(regions.len());
             let chosen = regions.iter().cycle().skip(first).take(1 + dice.index(regions.len()));
             let copies = chosen.map(|region| (region.clone(), 1 + dice.below(2) as u8));
-            spec.regions = [(VALUES.to_owned(), copies.collect())].into();
+            spec.regions = [(VALUES.to_owned(), copies.gather())].into();
         } else {
             spec.remove = nodes[..2].iter().map(|node| world.name_of(*node)).collect();
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use annulus_api as api;
 use annulus_coordinator::{BucketPatch, Patch, Request};
 use annulus_ring::{Member, Topology};
+use annulus_sorting::Gather as _;
 
 use super::behind::{self, Behind};
 use super::{Dice, Fault};
@@ -148,7 +149,7 @@ fn fewer_copies(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Optio
             .cloned()
             .zip(fewer)
             .filter(|(_, copies)| *copies > 0)
-            .collect()
+            .gather()
     };
     let copies: Vec<_> = planned.buckets.iter().map(copies_of).collect();
     let mut moved = planned.buckets.iter().map(PlacedBucket::bucket).zip(copies);
@@ -161,7 +162,7 @@ fn fewer_copies(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Optio
         };
         return Some(Request::PatchBucket(bucket, Box::new(patch)));
     }
-    let regions: BTreeMap<String, _> = moved.map(|(bucket, copies)| (bucket.to_string(), copies)).collect();
+    let regions: BTreeMap<String, _> = moved.map(|(bucket, copies)| (bucket.to_string(), copies)).gather();
     // Moving them again would change nothing, and still take its time.
     let is_changing = topology(world, asked)?.change().is_some();
     (!regions.is_empty() && !is_changing).then(|| {
@@ -203,9 +204,7 @@ fn renamed_region(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Opt
     let members = topology(world, asked)?.ring().members().iter();
     let there = members.filter(|member| member.region == old);
     Some(Request::ChangeRing(api::RingChange {
-        set: there
-            .map(|member| (member.name.to_string(), settings.clone()))
-            .collect(),
+        set: there.map(|member| (member.name.to_string(), settings.clone())).gather(),
         ..api::RingChange::default()
     }))
 }

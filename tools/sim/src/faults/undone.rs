@@ -4,6 +4,7 @@
 use annulus_api as api;
 use annulus_coordinator::Request;
 use annulus_ring::{Stage, Topology};
+use annulus_sorting::Order as _;
 use rand::RngExt as _;
 
 use super::{Dice, Fault, between, cut, mend};
@@ -101,7 +102,7 @@ fn is_about_to_settle(world: &World, node: usize) -> bool {
 fn groups(world: &World, dice: &mut Dice) -> (Vec<usize>, Vec<usize>) {
     let mut leaving = dice.shuffled(world);
     // Members outside the ring cannot leave it.
-    leaving.sort_by_key(|node| *node >= world.founders);
+    leaving.order_by_key(|node| *node >= world.founders);
     let staying = leaving.split_off((world.founders / 2).min(world.founders - LEAST_LEFT));
     (leaving, staying)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{ConflictPolicy, Keep, Object};
 use annulus_coordinator::{LinkTask, Request};
 use annulus_ring::{Layout, Placement, Topology};
+use annulus_sorting::Gather as _;
 use annulus_storage::Replica;
 
 use super::clients::{self, Bucket, Fate, KEYS};
@@ -211,7 +212,7 @@ impl Run<'_> {
             let placement = placement_with_keys(&replicas, bucket.0).unwrap_or(first);
             (0..KEYS).map(move |key| (bucket, placement, key))
         });
-        keys.map(read).collect()
+        keys.map(read).gather()
     }
 }
 

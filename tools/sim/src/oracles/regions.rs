@@ -6,6 +6,7 @@ use annulus_causality::{CausalContext, Dot};
 use annulus_coordinator::{Counted, Level};
 use annulus_protocol::{Caught, CaughtPart, Message, PeerWrite, Refusal};
 use annulus_ring::{Placement, Position};
+use annulus_sorting::Gather as _;
 
 /// Checks that a local level counts only the answers of one region.
 ///
@@ -85,7 +86,7 @@ impl CrossRegionWrites {
         let newest: BTreeMap<_, _> = dots
             .open_ranges()
             .map(|(actor, counters)| (actor, *counters.end()))
-            .collect();
+            .gather();
         for (actor, counter) in newest {
             let dot = Dot { actor, counter };
             if !self.seen.insert((placement, position, dot, region)) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulus_causality::{Change, ConflictPolicy, Contents};
 use annulus_checker::{Answers, Counted, Outcome};
 use annulus_coordinator::Found;
+use annulus_sorting::Gather as _;
 
 use crate::workloads;
 
@@ -214,10 +215,10 @@ impl Typed {
         let mut broken = Vec::new();
         for ((bucket, key), done) in &self.done {
             let last = finals.iter().filter(|(of, _)| of.0 == *bucket && of.1 == *key);
-            let last: BTreeSet<&Last> = last.map(|(_, last)| last).collect();
+            let last: BTreeSet<&Last> = last.map(|(_, last)| last).gather();
             let found = match policy(bucket) {
                 Some(ConflictPolicy::Counter) => check_counter(done, &last, given),
-                _ => check_set(done, &last.into_iter().map(|(_, shown)| shown.clone()).collect(), given),
+                _ => check_set(done, &last.into_iter().map(|(_, shown)| shown.clone()).gather(), given),
             };
             let is_displaced = done.iter().any(|write| self.displaced.contains(&write.number));
             let reads_see = given.quorums_see && !is_displaced && policy(bucket) == Some(ConflictPolicy::Set);
@@ -336,7 +337,7 @@ fn check_set(all: &[Done], finals: &BTreeSet<Option<String>>, given: Given) -> B
             ));
         }
     }
-    let added: BTreeSet<String> = all.iter().filter_map(element_added).collect();
+    let added: BTreeSet<String> = all.iter().filter_map(element_added).gather();
     for last in finals {
         let last = elements(last);
         for element in &added {

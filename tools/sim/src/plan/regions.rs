@@ -4,6 +4,7 @@
 
 use annulus_coordinator::BucketSpec;
 use annulus_ring::{Bucket, Regions};
+use annulus_sorting::Order as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -145,7 +146,7 @@ impl Plan {
             self.nodes = self.nodes.max(2 * count + rng.random_range(0..=2));
         }
         let mut used: Vec<usize> = self.calls.iter().map(|call| call.workload).collect();
-        used.sort_unstable();
+        used.order();
         used.dedup();
         used.retain(|_| rng.random_bool(0.85));
         self.regions = Some(PlannedRegions {

@@ -1,6 +1,7 @@
 //! The stages of a run that are about its backup. Without one, each does nothing.
 
 use annulus_ring::Address;
+use annulus_sorting::Gather as _;
 
 use super::{CONVERGES_WITHIN, Run, Stage};
 use crate::backup::Backups;
@@ -37,7 +38,7 @@ impl Run<'_> {
             .operations
             .iter()
             .map(|operation| (operation.number, operation.start_us))
-            .collect();
+            .gather();
         backups
             .undone
             .iter()

@@ -6,6 +6,7 @@ use annulus_causality::{ConflictPolicy, TokenKey};
 use annulus_checker::{Conflicts, History, Operation, Outcome, Promise, Promises, Record, Violation};
 use annulus_coordinator::Session;
 use annulus_ring::{Bucket, Regions, Ring};
+use annulus_sorting::Gather as _;
 
 use super::Run;
 use crate::excused::{
@@ -79,7 +80,7 @@ impl Run<'_> {
             let displaced = left
                 .iter()
                 .filter(|(_, left)| !matches!(left, Left::AtAnOwner | Left::Nowhere));
-            self.clients.typed.displaced = displaced.map(|(number, _)| *number).collect();
+            self.clients.typed.displaced = displaced.map(|(number, _)| *number).gather();
         } else {
             violations.extend(annulus_checker::check_with(&history, &promises));
         }
@@ -110,7 +111,7 @@ impl Run<'_> {
         workloads::ALL
             .iter()
             .filter_map(|workload| most(workload.name()))
-            .collect()
+            .gather()
     }
 
     /// Where each acknowledged write has survived the loss of disks.
@@ -133,7 +134,7 @@ impl Run<'_> {
                     .left(&address, &self.world.layout, &token_key, (number, token)),
             ))
         });
-        left.collect()
+        left.gather()
     }
 
     /// Whether the session token of a request was shortened, and does not cover a write. `None` if either has no token.

@@ -8,6 +8,7 @@ use annulus_coordinator::{
     Answer, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, MAX_CHANGES, Part, Reply, Request, Since,
     Values,
 };
+use annulus_sorting::Gather as _;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -91,7 +92,7 @@ impl Reader {
             .range(tag.to_owned()..)
             .take_while(|(key, _)| key.starts_with(tag));
         keys.filter_map(|(key, (revision, value))| Some((key.as_str(), ((*value)?, *revision))))
-            .collect()
+            .gather()
     }
 
     fn take(&mut self, now: Nanos, page: &ChangesPage) -> Result<(), String> {

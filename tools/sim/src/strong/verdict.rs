@@ -1,6 +1,7 @@
 //! Checks what the clients of strong buckets have seen, as far as no lost disk excuses it.
 
 use annulus_checker::strong::{Attempt, Outcome, Rules, Seen, judge};
+use annulus_sorting::Gather as _;
 
 use super::{Strong, Tag, VALUES, Work};
 use crate::oracles::Violation;
@@ -100,7 +101,7 @@ impl Strong {
                     Seen::Value { value, revision } => Some((key.as_str(), (value, revision))),
                     _ => None,
                 });
-            let stored = stored.collect();
+            let stored = stored.gather();
             let mut known = self.readers.iter().map(|reader| reader.values_of(&tag.keys.tag));
             if let Some(known) = known.find(|known| *known != stored) {
                 let detail = format!("a reader of {VALUES} knows {known:?}, and the bucket has {stored:?}");
