@@ -4,9 +4,9 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use annulus_config::{Arguments, Config, ConfigError, Endpoint};
 use clap::Parser;
 
-use crate::config::{Arguments, Config, ConfigError, Endpoint};
 use crate::serve;
 
 /// The arguments of `annulus dev`.
@@ -85,5 +85,5 @@ fn configuration(http: &Endpoint, directory: &Path) -> Result<Config, ConfigErro
     let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet));
     // In a shell for client commands, this variable names an administrator's certificate.
     let environment = |variable: &str| std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE");
-    Config::load_with(serve.arguments, environment, crate::config::memory_limit())
+    Config::load_with(serve.arguments, environment, annulus_config::memory_limit())
 }

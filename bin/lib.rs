@@ -2,21 +2,17 @@
 //!
 //! It is a library so that Cargo compiles it beside the crates that it uses. A binary would wait for all of them.
 
-mod config;
 mod dev;
-mod kafka;
-mod otlp;
 mod runtime;
-mod security;
 mod serve;
 mod signals;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use annulus_commands::{engine, files, logs, migrate, outgoing};
+use annulus_commands::migrate;
+use annulus_config::{Arguments, Config, ConfigError, security};
 use clap::{CommandFactory as _, Parser, Subcommand};
-use config::{Arguments, Config, ConfigError};
 
 /// Measured: a PUT costs about a tenth less with this allocator than with the default one.
 #[global_allocator]

@@ -10,6 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use annulus_commands::engine::{EngineKind, EngineSizes};
+use annulus_commands::kafka::{Copying, Target};
+use annulus_commands::logs;
+use annulus_commands::otlp::{self, Exporter, Resource};
+use annulus_config::{Config, ConfigError, Endpoint, memory_limit};
 use annulus_coordinator::Request;
 use annulus_http::{Limits, Telemetry};
 use annulus_membership::ClusterId;
@@ -23,11 +28,6 @@ use tokio::net::{TcpListener, TcpSocket, lookup_host};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, LocalSet};
 
-use crate::config::{Config, ConfigError, Endpoint, memory_limit};
-use crate::engine::{EngineKind, EngineSizes};
-use crate::kafka::Copying;
-use crate::logs;
-use crate::otlp::{self, Exporter, Resource};
 use crate::runtime::{Clients, Clock, CrossRegionSettings, Ended, Files, Gauges, Incarnation, OpenFailure, Service};
 use crate::signals::{Signals, Stop};
 
@@ -203,10 +203,10 @@ impl<'a> Server<'a> {
             (Port::Clients, local_address(http)?),
             (Port::Peers, local_address(&peer)?),
         ];
-        let security = Arc::new(crate::security::start(config, listening)?);
+        let security = Arc::new(annulus_config::security::start(config, listening)?);
         let http = advertised(config.http_address(), http)?;
         let settings = settings(config, http, advertised(config.peer_address(), &peer)?);
-        let gauges = Gauges::new(Copying::new(config));
+        let gauges = Gauges::new(copying(config));
         gauges.counters.min_free_bytes.set(config.min_free_bytes.0);
         gauges
             .counters
@@ -554,15 +554,23 @@ fn telemetry(config: &Config, settings: &Settings) -> Result<Arc<Telemetry>, Ser
     let exporter = Exporter {
         endpoint,
         headers: otlp::headers_from_environment().map_err(ServeError::Refused)?,
-        resource: Resource::new(settings, scheme).map_err(ServeError::Refused)?,
+        resource: Resource::new(&settings.name, &settings.version, scheme).map_err(ServeError::Refused)?,
         telemetry: Arc::clone(&telemetry),
     };
     exporter.start(queue).map_err(ServeError::Refused)?;
     Ok(telemetry)
 }
 
+fn copying(config: &Config) -> Copying {
+    let target = Target {
+        brokers: config.kafka_brokers.clone(),
+        schema: config.kafka_schema,
+    };
+    Copying::new(target, &config.kafka_buckets, config.data_dir.join("kafka"))
+}
+
 fn limits(config: &Config) -> Limits {
-    let bytes = |size: crate::config::Size| usize::try_from(size.0).unwrap_or(usize::MAX);
+    let bytes = |size: annulus_config::Size| usize::try_from(size.0).unwrap_or(usize::MAX);
     Limits {
         max_value_bytes: bytes(config.max_value_bytes),
         request_timeout: config.request_timeout.0,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use annulus_commands::kafka::Copying;
 use annulus_metrics::Text;
 use annulus_node::MetricsSnapshot;
 use foldhash::HashMap;
@@ -18,7 +19,6 @@ use super::cross_region::CrossRegionTraffic;
 use super::inbox::Inbox;
 use super::service::{Clients, Scrape};
 use super::syncer::SyncCounters;
-use crate::kafka::Copying;
 
 /// Upper bounds of the histogram of rounds.
 const ROUND_MICROS: [u64; 9] = [100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 100_000];

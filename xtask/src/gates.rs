@@ -151,7 +151,7 @@ const KUBERNETES: &[&str] = &[
     "packaging/monitoring/alerts.yml",
     "packaging/monitoring/dashboard.json",
     "scripts/package",
-    "bin/config*",
+    "crates/config",
     "xtask/src/kubernetes.rs",
 ];
 
@@ -164,7 +164,7 @@ const PACKAGE: &[&str] = &[
     "clients/python/README.md",
     "clients/python/pyproject.toml",
     "clients/python/examples/cart.py",
-    "bin/config*",
+    "crates/config",
     "crates/commands/src/cert",
     "xtask/src/package.rs",
 ];
@@ -172,8 +172,7 @@ const PACKAGE: &[&str] = &[
 const KAFKA: &[&str] = &[
     "crates/connect",
     "crates/commands/src/connect.rs",
-    "crates/commands/src/kafka.rs",
-    "bin/kafka.rs",
+    "crates/commands/src/kafka*",
     "Cargo.lock",
     "xtask/src/kafka.rs",
 ];

@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 24] = [
+const MAY_USE: [(&str, &[&str]); 25] = [
     ("api", &[]),
     ("consensus", &["mutants"]),
     ("mutants", &[]),
@@ -47,6 +47,7 @@ const MAY_USE: [(&str, &[&str]); 24] = [
     ),
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
     ("client", &["api", "pem", "time"]),
+    ("config", &["commands", "http", "node", "ring", "security"]),
     ("connect", &["client", "time"]),
     (
         "commands",

@@ -1,9 +1,12 @@
 //! The Kafka cluster that a node or `annulus connect kafka` copies changes to.
 
+mod copying;
+
 use annulus_connect::kafka::KafkaSink;
 use clap::ValueEnum;
 use serde::Serialize;
 
+pub use self::copying::{Copying, Route, parse_route};
 use crate::units::Endpoint;
 
 /// What a record says about its fields.

@@ -10,7 +10,7 @@ pub mod files;
 pub mod kafka;
 pub mod logs;
 pub mod migrate;
-pub mod outgoing;
+pub mod otlp;
 pub mod units;
 
 mod absent;
@@ -38,6 +38,7 @@ mod keys;
 mod link;
 mod list;
 mod lock;
+mod outgoing;
 mod output;
 mod overview;
 mod partial;

@@ -10,10 +10,10 @@ use hyper_util::rt::TokioExecutor;
 use rustls::RootCertStore;
 
 /// A pool of connections.
-pub type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+pub(crate) type Connections = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// The certificate authorities that the system trusts. Fails if there is none.
-pub fn system_authorities() -> Result<RootCertStore, String> {
+pub(crate) fn system_authorities() -> Result<RootCertStore, String> {
     let (mut authorities, found) = (RootCertStore::empty(), rustls_native_certs::load_native_certs());
     authorities.add_parsable_certificates(found.certs);
     if authorities.is_empty() {
@@ -30,7 +30,7 @@ pub fn system_authorities() -> Result<RootCertStore, String> {
 }
 
 /// TLS without a certificate of the client.
-pub fn tls(authorities: RootCertStore) -> rustls::ClientConfig {
+pub(crate) fn tls(authorities: RootCertStore) -> rustls::ClientConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls = tls.expect("the default provider has the default versions");
@@ -38,7 +38,7 @@ pub fn tls(authorities: RootCertStore) -> rustls::ClientConfig {
 }
 
 /// For `http` and `https`.
-pub fn connections(authorities: RootCertStore) -> Connections {
+pub(crate) fn connections(authorities: RootCertStore) -> Connections {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     connector.set_nodelay(true);

@@ -322,7 +322,7 @@ fn shim() -> &'static Path {
         let place = tempfile::tempdir().expect("a temporary directory");
         let path = place.path().join("forget.so");
         let compiler = std::env::var("CC").unwrap_or_else(|_| "cc".to_owned());
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/shim/forget.c");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim/forget.c");
         let compiled = Command::new(&compiler)
             .args(["-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-pthread", "-o"])
             .args([&path, &source])

@@ -3,6 +3,7 @@
 mod instance;
 mod layers;
 mod memory;
+pub mod security;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -10,35 +11,36 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use annulus_commands::{kafka::Schema, logs::LogFormat, units::LARGEST_VALUE_BYTES};
+use annulus_commands::engine::EngineKind;
+use annulus_commands::kafka::{Schema, parse_route};
+use annulus_commands::logs::{self, LogFormat};
+use annulus_commands::otlp::OtlpEndpoint;
+use annulus_commands::units::LARGEST_VALUE_BYTES;
 use annulus_http::{Limits, Sites};
 use annulus_node::Settings;
 use annulus_ring::{Bucket, Capacity, MAX_REPLICAS, MachineName, NodeName, Partitions};
 use clap::builder::BoolishValueParser;
 use serde::Serialize;
 
-use crate::engine::EngineKind;
-use crate::kafka::parse_route;
-use crate::logs;
-use crate::otlp::OtlpEndpoint;
 use crate::security::Plain;
 
-pub(crate) use annulus_commands::units::{Endpoint, Size, Span};
-pub(crate) use layers::Arguments;
-pub(crate) use memory::memory_limit;
+pub use annulus_commands::units::{Endpoint, Size, Span};
+pub use layers::Arguments;
+pub use memory::memory_limit;
 
 /// Why a configuration is invalid. `place` is the option, variable or file that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {detail}")]
-pub(crate) struct ConfigError {
+pub struct ConfigError {
     place: String,
     detail: String,
     /// Whether another start may succeed without a change of the configuration.
-    pub(crate) may_pass: bool,
+    pub may_pass: bool,
 }
 
 impl ConfigError {
-    pub(crate) fn new(place: &str, detail: &str) -> ConfigError {
+    /// An error that stays until somebody corrects the configuration.
+    pub fn new(place: &str, detail: &str) -> ConfigError {
         ConfigError {
             place: place.to_owned(),
             detail: detail.trim_end().to_owned(),
@@ -56,7 +58,7 @@ macro_rules! options {
     ) => {
         /// One layer of the configuration: the flags, the environment, the file, or the defaults.
         #[derive(clap::Args, Clone, Debug, Default)]
-        pub(crate) struct Options {
+        struct Options {
             $( #[doc = $r_doc] #[arg(long $(, $($r_arg)*)?)] $r_name: Option<$r_kind>, )*
             $( #[doc = $o_doc] #[arg(long $(, $($o_arg)*)?)] $o_name: Option<$o_kind>, )*
             $(
@@ -76,17 +78,16 @@ macro_rules! options {
             }
         }
 
+        /// The options of a node, after all layers were merged and checked.
         #[derive(Clone, Debug, Serialize)]
-        pub(crate) struct Config {
-            $( pub(crate) $r_name: $r_kind, )*
-            $( #[serde(skip_serializing_if = "Option::is_none")] pub(crate) $o_name: Option<$o_kind>, )*
-            $( pub(crate) $d_name: $d_kind, )*
+        pub struct Config {
+            $( #[doc = $r_doc] pub $r_name: $r_kind, )*
+            $( #[doc = $o_doc] #[serde(skip_serializing_if = "Option::is_none")] pub $o_name: Option<$o_kind>, )*
+            $( #[doc = $d_doc] pub $d_name: $d_kind, )*
         }
 
-        impl TryFrom<Options> for Config {
-            type Error = ConfigError;
-
-            fn try_from(options: Options) -> Result<Config, ConfigError> {
+        impl Config {
+            fn of(options: Options) -> Result<Config, ConfigError> {
                 let config = Config {
                     $( $r_name: options.$r_name.ok_or_else(|| missing(stringify!($r_name)))?, )*
                     $( $o_name: options.$o_name, )*
@@ -275,25 +276,26 @@ options! {
 }
 
 /// Several addresses in one option. With a plain `Vec`, clap would expect one flag per address.
-pub(crate) type Endpoints = Vec<Endpoint>;
-pub(crate) type Texts = Vec<String>;
+type Endpoints = Vec<Endpoint>;
+type Texts = Vec<String>;
 
 impl Config {
     /// Reads all layers, merges them, and checks the result.
     ///
     /// # Errors
     /// [`ConfigError`] names the place and the option.
-    pub(crate) fn load(arguments: Arguments) -> Result<Config, ConfigError> {
+    pub fn load(arguments: Arguments) -> Result<Config, ConfigError> {
         Config::load_with(arguments, |variable| std::env::var_os(variable), memory_limit())
     }
 
-    pub(crate) fn load_with(
+    /// Like [`Config::load`], with this environment and this limit of memory.
+    pub fn load_with(
         arguments: Arguments,
         environment: impl Fn(&str) -> Option<OsString>,
         memory: Option<Size>,
     ) -> Result<Config, ConfigError> {
         let instance = arguments.instance;
-        let config = Config::try_from(arguments.layered(environment, memory)?)?;
+        let config = Config::of(arguments.layered(environment, memory)?)?;
         match instance {
             Some(number) => config.of_instance(number),
             None => Ok(config),
@@ -301,22 +303,22 @@ impl Config {
     }
 
     /// A configuration file that gives this configuration.
-    pub(crate) fn to_toml(&self) -> String {
+    pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("options are texts, numbers and lists of texts")
     }
 
     /// The address that other nodes connect to. A port of 0 is replaced once the listener is open.
-    pub(crate) fn peer_address(&self) -> &Endpoint {
+    pub fn peer_address(&self) -> &Endpoint {
         self.advertise_peer.as_ref().unwrap_or(&self.peer)
     }
 
     /// The address that clients connect to. A port of 0 is replaced once the listener is open.
-    pub(crate) fn http_address(&self) -> &Endpoint {
+    pub fn http_address(&self) -> &Endpoint {
         self.advertise_http.as_ref().unwrap_or(&self.http)
     }
 
     /// The names of this node, and the web pages that may use it.
-    pub(crate) fn sites(&self) -> Result<Sites, ConfigError> {
+    pub fn sites(&self) -> Result<Sites, ConfigError> {
         let addresses = [&self.http, self.http_address(), &self.peer, self.peer_address()];
         let origins = self.allow_origins.iter().map(String::as_str);
         Sites::new(addresses.map(Endpoint::host), origins).map_err(|text| {

@@ -13,7 +13,7 @@ const TRACES: &str = "/v1/traces";
 /// The URL of a collector, with or without `/v1/traces`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct OtlpEndpoint(Uri);
+pub struct OtlpEndpoint(Uri);
 
 impl OtlpEndpoint {
     pub(super) fn traces(&self) -> Uri {
@@ -65,7 +65,7 @@ impl fmt::Display for OtlpEndpoint {
 }
 
 /// The headers can hold credentials, so they are not a configuration option: `annulus config check` prints all options.
-pub(crate) fn headers_from_environment() -> Result<HeaderMap, String> {
+pub fn headers_from_environment() -> Result<HeaderMap, String> {
     let names = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", HEADERS].into_iter();
     let mut set = names.filter_map(|name| Some((name, variable(name)?)));
     let Some((name, text)) = set.next() else {

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use annulus_coordinator::Micros;
 use annulus_http::Finished;
-use annulus_node::Settings;
+use annulus_ring::NodeName;
 use serde_json::{Value, json};
 
 use super::endpoint::{pairs, variable};
@@ -15,7 +15,7 @@ const KIND_SERVER: u8 = 2;
 const STATUS_ERROR: u8 = 2;
 
 /// Where the spans come from.
-pub(crate) struct Resource {
+pub struct Resource {
     attributes: BTreeMap<String, String>,
     /// `http` or `https`.
     scheme: &'static str,
@@ -23,12 +23,12 @@ pub(crate) struct Resource {
 
 impl Resource {
     /// The environment can add attributes, and replace those that are made here.
-    pub(crate) fn new(settings: &Settings, scheme: &'static str) -> Result<Resource, String> {
+    pub fn new(node: &NodeName, version: &str, scheme: &'static str) -> Result<Resource, String> {
         const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
         let own = [
             ("service.name", "annulus"),
-            ("service.instance.id", settings.name.as_str()),
-            ("service.version", &settings.version),
+            ("service.instance.id", node.as_str()),
+            ("service.version", version),
         ];
         let own = own.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let added = pairs(&variable(ATTRIBUTES).unwrap_or_default());

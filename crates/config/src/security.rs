@@ -7,12 +7,12 @@ use annulus_security::{AllowPlain, Audit, CredentialsError, Port, Security};
 use clap::ValueEnum;
 use serde::Serialize;
 
-use crate::config::{Config, ConfigError};
+use crate::{Config, ConfigError};
 
 /// Whom a node with a certificate still serves without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Plain {
+pub enum Plain {
     /// Nobody
     None,
     /// Clients
@@ -24,7 +24,7 @@ pub(crate) enum Plain {
 }
 
 /// Reads and checks the certificates, if the node has any.
-pub(crate) fn load(config: &Config) -> Result<Security, ConfigError> {
+pub fn load(config: &Config) -> Result<Security, ConfigError> {
     let Some(path) = &config.certificate else {
         return Ok(Security::default());
     };
@@ -51,7 +51,7 @@ fn unusable(place: &str, path: &Path, why: &CredentialsError) -> ConfigError {
 }
 
 /// For a node that listens for clients and for peers at these addresses.
-pub(crate) fn start(config: &Config, listening: [(Port, SocketAddr); 2]) -> Result<Security, ConfigError> {
+pub fn start(config: &Config, listening: [(Port, SocketAddr); 2]) -> Result<Security, ConfigError> {
     let exposed = listening
         .into_iter()
         .filter(|(_, address)| !address.ip().to_canonical().is_loopback());

@@ -15,12 +15,12 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-pub(crate) use self::endpoint::{OtlpEndpoint, headers_from_environment};
-pub(crate) use self::spans::Resource;
+pub use self::endpoint::{OtlpEndpoint, headers_from_environment};
+pub use self::spans::Resource;
 use crate::outgoing::{self, Connections};
 
 /// Traces that wait to be sent. More are dropped.
-pub(crate) const QUEUE: usize = 8192;
+pub const QUEUE: usize = 8192;
 /// Traces in one request. With their steps, they have about a megabyte.
 const BATCH: usize = 512;
 /// How long to collect traces before a batch is sent.
@@ -31,11 +31,16 @@ const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(2), D
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 
-pub(crate) struct Exporter {
-    pub(crate) endpoint: OtlpEndpoint,
-    pub(crate) headers: HeaderMap,
-    pub(crate) resource: Resource,
-    pub(crate) telemetry: Arc<Telemetry>,
+/// Sends the traces of a node to a collector.
+pub struct Exporter {
+    /// The collector.
+    pub endpoint: OtlpEndpoint,
+    /// The headers of each request to it.
+    pub headers: HeaderMap,
+    /// The node, as its spans describe it.
+    pub resource: Resource,
+    /// Counts the traces that are dropped.
+    pub telemetry: Arc<Telemetry>,
 }
 
 /// Why a batch was not taken.
@@ -47,7 +52,7 @@ enum Refusal {
 
 impl Exporter {
     /// Exports until the process ends. Traces that still wait then are lost.
-    pub(crate) fn start(self, queue: mpsc::Receiver<Finished>) -> Result<(), String> {
+    pub fn start(self, queue: mpsc::Receiver<Finished>) -> Result<(), String> {
         let failed = |error| format!("cannot start the thread that exports traces: {error}");
         let connections = self.connections()?;
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -15,7 +15,7 @@ const OTHER_BYTES: u64 = 384 << 20;
 const NO_LIMIT: u64 = 1 << 62;
 
 /// The limit of this process's control group. `None` if it has none, or the system is not Linux.
-pub(crate) fn memory_limit() -> Option<Size> {
+pub fn memory_limit() -> Option<Size> {
     limit_in(|path| std::fs::read_to_string(path).ok())
 }
 
@@ -46,7 +46,7 @@ impl Options {
     /// Lowers these defaults until they take less than 60 % of the limit together. The rest is for the index, the queues and the system's cache.
     /// A large value in progress needs many times its size: every owner receives, encodes and logs it, and freed memory is returned late.
     /// `chosen` has the options that the operator has set.
-    pub(super) fn within(self, Size(limit): Size, chosen: &Options) -> Options {
+    pub(crate) fn within(self, Size(limit): Size, chosen: &Options) -> Options {
         let mebibytes = |share: u64| Size((limit / share) >> 20 << 20);
         let count = |share: u64, each: u64| usize::try_from(limit / share / each).unwrap_or(usize::MAX).max(1);
         let for_bodies = Size((limit.saturating_sub(OTHER_BYTES) / 16) >> 20 << 20).max(mebibytes(64));
@@ -63,7 +63,7 @@ impl Options {
 
 impl Config {
     /// A warning if the options let the node take more memory than it may have.
-    pub(crate) fn exceeds(&self, limit: Size) -> Option<String> {
+    pub fn exceeds(&self, limit: Size) -> Option<String> {
         let (cache, inflight) = (self.cache_bytes, self.max_inflight_bytes);
         (cache.0.saturating_add(inflight.0) > limit.0 / 4 * 3).then(|| {
             format!(
@@ -77,7 +77,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::load_within;
+    use crate::tests::load_within;
 
     fn limit(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
         let read = |path: &Path| match path.strip_prefix("/sys/fs/cgroup") {

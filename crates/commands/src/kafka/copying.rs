@@ -10,36 +10,40 @@ use std::{
 };
 
 use annulus_client::Client;
-use annulus_commands::kafka::Target;
 use annulus_connect::{Connector, ConnectorError, Progress};
 use annulus_security::Token;
 use tokio::{sync::watch, time::sleep};
 
-use crate::config::Config;
+use super::Target;
 
 /// Pause after an error that a person must correct, such as a missing topic.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// What to copy.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Copying {
+pub struct Copying {
     target: Target,
     /// The folder of the files that keep the positions.
     folder: PathBuf,
-    pub(crate) routes: Vec<Route>,
+    /// The buckets.
+    pub routes: Vec<Route>,
 }
 
 /// A bucket, the topic that gets its changes, and how many it got.
 #[derive(Clone, Debug)]
-pub(crate) struct Route {
-    pub(crate) bucket: String,
-    pub(crate) topic: String,
-    pub(crate) progress: Arc<Progress>,
+pub struct Route {
+    /// The bucket.
+    pub bucket: String,
+    /// The topic.
+    pub topic: String,
+    /// The counts of changes and failures.
+    pub progress: Arc<Progress>,
 }
 
 impl Copying {
-    pub(crate) fn new(config: &Config) -> Copying {
-        let routes = config.kafka_buckets.iter().map(|route| {
+    /// Each route is `BUCKET` or `BUCKET=TOPIC`. The positions are kept in `folder`.
+    pub fn new(target: Target, routes: &[String], folder: PathBuf) -> Copying {
+        let routes = routes.iter().map(|route| {
             let (bucket, topic) = parse_route(route);
             Route {
                 bucket: bucket.to_owned(),
@@ -48,18 +52,15 @@ impl Copying {
             }
         });
         Copying {
-            target: Target {
-                brokers: config.kafka_brokers.clone(),
-                schema: config.kafka_schema,
-            },
-            folder: config.data_dir.join("kafka"),
+            target,
+            folder,
             routes: routes.collect(),
         }
     }
 
     /// Copies until the process ends. That may happen at any moment, because a position is stored only after Kafka has all changes before it.
     /// `http` is the address where this node serves clients, and `token` lets this process read there.
-    pub(crate) fn start(self, http: SocketAddr, token: Option<Token>) -> io::Result<()> {
+    pub fn start(self, http: SocketAddr, token: Option<Token>) -> io::Result<()> {
         if self.routes.is_empty() {
             return Ok(());
         }
@@ -87,7 +88,7 @@ impl Copying {
 }
 
 /// The bucket and the topic of `BUCKET` or `BUCKET=TOPIC`.
-pub(crate) fn parse_route(route: &str) -> (&str, &str) {
+pub fn parse_route(route: &str) -> (&str, &str) {
     route.split_once('=').unwrap_or((route, route))
 }
 

@@ -8,7 +8,7 @@ use super::{Config, ConfigError, Endpoint};
 
 impl Config {
     /// The configuration of the node with this number. `self` is that of node 1.
-    pub(super) fn of_instance(self, number: u16) -> Result<Config, ConfigError> {
+    pub(crate) fn of_instance(self, number: u16) -> Result<Config, ConfigError> {
         let refuse = |detail: &str| ConfigError::new("instance", detail);
         if self.machine.is_none() {
             return Err(refuse(
@@ -70,7 +70,7 @@ fn numbered(file: &Path, number: u16) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::load;
+    use crate::tests::load;
 
     #[test]
     fn a_further_node_has_its_own_name_ports_and_files() {

@@ -9,20 +9,20 @@ use super::{ConfigError, Options, Size, default_texts};
 
 /// The command-line arguments of `annulus serve` and `annulus config check`.
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct Arguments {
+pub struct Arguments {
     /// Read options from this TOML file; they have the same names as on the command line
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// Run a further node of this machine, 2 to 99 (the first runs without this): its name, data directory, certificate and audit log get -NUMBER, and its ports are NUMBER - 1 higher
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(2..=99))]
-    pub(super) instance: Option<u16>,
+    pub(crate) instance: Option<u16>,
     #[command(flatten)]
-    pub(super) options: Options,
+    pub(crate) options: Options,
 }
 
 impl Arguments {
     /// Merges all layers. `environment` returns the value of a variable. `memory` is what the process may use.
-    pub(super) fn layered(
+    pub(crate) fn layered(
         self,
         environment: impl Fn(&str) -> Option<OsString>,
         memory: Option<Size>,
@@ -80,7 +80,8 @@ fn read_environment(lookup: impl Fn(&str) -> Option<OsString>) -> Result<Argumen
 
 fn read_file(path: &Path) -> Result<Options, ConfigError> {
     let place = path.display().to_string();
-    let text = crate::files::read_text(path).map_err(|error| ConfigError::new(&place, &error.to_string()))?;
+    let text =
+        annulus_commands::files::read_text(path).map_err(|error| ConfigError::new(&place, &error.to_string()))?;
     parse_file(&place, &text)
 }
 
@@ -160,7 +161,7 @@ fn parse(option: &str, value: &str) -> Result<Options, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     fn arguments(flags: &[&str]) -> Arguments {
         let command = Arguments::augment_args(Command::new("test").no_binary_name(true));
@@ -217,7 +218,7 @@ mod tests {
             let file = format!("{option} = {quote}{value}{quote}");
             let load = || {
                 let required = arguments(&["--name", "n1", "--data-dir", "d"]).options;
-                Config::try_from(parse_file("file", &file)?.or(required).or(defaults())).map(|config| config.to_toml())
+                Config::of(parse_file("file", &file)?.or(required).or(defaults())).map(|config| config.to_toml())
             };
             assert!(std::panic::catch_unwind(load).is_ok(), "{file}");
         }
@@ -333,7 +334,7 @@ mod tests {
         let config = Config::load_with(arguments(&flags), nothing, None).expect("a valid configuration");
         let printed = config.to_toml();
         let read = parse_file("printed", &printed).expect("a valid configuration");
-        let again = Config::try_from(read.or(defaults())).expect("a valid configuration");
+        let again = Config::of(read.or(defaults())).expect("a valid configuration");
         assert_eq!(again.to_toml(), printed);
         assert!(
             printed.contains("join = [\"a:1\", \"b:2\"]") && printed.contains("capacity = 2.5"),
