@@ -113,6 +113,14 @@ fn start(cluster: &mut Cluster) {
     (0..NODES.len()).for_each(|node| cluster.await_ready(node));
 }
 
+/// Starts nodes that have run before. Strict reads count an owner only once it has caught up.
+fn start_again(cluster: &mut Cluster) {
+    start(cluster);
+    eventually("all nodes to catch up", || {
+        (0..NODES.len()).all(|node| cluster.metric(node, "annulus_partitions_unconfirmed") == 0.0)
+    });
+}
+
 /// Checks the data after the first start, writes to it, and checks it again after a restart.
 fn check_upgrade(format: u32) {
     let _reserved = reserve_stored_ports();
@@ -125,7 +133,7 @@ fn check_upgrade(format: u32) {
         cluster.signal(node, "TERM");
         assert_eq!(cluster.await_exit(node), Some(0));
     }
-    start(&mut cluster);
+    start_again(&mut cluster);
     check_data(&cluster, &expected);
     for path in written {
         assert_eq!(read(&cluster, 0, &path).text(), "1", "{path}");
@@ -160,7 +168,7 @@ fn crashes_during_the_first_start_lose_nothing() {
             std::thread::sleep(Duration::from_millis(millis));
             (0..NODES.len()).for_each(|node| cluster.kill(node));
         }
-        start(&mut cluster);
+        start_again(&mut cluster);
         check_data(&cluster, &expected);
         check_kept_conditions(&cluster, &expected);
     }
@@ -334,6 +342,14 @@ fn check_restored(cluster: &Cluster, expected: &Value) {
         match read.status {
             // The answer also has the times of the writes. The entity tag covers the values, their types and their metadata.
             300 => assert_eq!(read.header("etag"), answer["etag"].as_str(), "{path}"),
+            // The entity tag of a strong key is its revision, which rises with a restore.
+            200 if is_strong(path) => {
+                let revision = |tag: &str| tag.trim_matches('"').parse::<u64>().unwrap();
+                let (tag, mut answer) = (read.header("etag").unwrap(), answer.clone());
+                assert!(revision(tag) > revision(answer["etag"].as_str().unwrap()), "{path}");
+                answer["etag"] = tag.into();
+                check_answer(path, &read, &answer);
+            }
             _ => check_answer(path, &read, answer),
         }
     }
