@@ -330,9 +330,15 @@ impl Cluster {
             }
         }
         let buckets = named("buckets")?.unwrap_or_default();
-        for record in all(buckets, BucketRecord::decode).map_err(|error| error.to_string())? {
+        // Data format 6 stores this field apart.
+        let placed = all(named("placed")?.unwrap_or_default(), |reader| {
+            Ok((reader.string("bucket")?, reader.varint("version")?))
+        });
+        let placed: BTreeMap<String, u64> = placed.map_err(|error| error.to_string())?.into_iter().collect();
+        for mut record in all(buckets, BucketRecord::decode).map_err(|error| error.to_string())? {
+            record.placed = placed.get(record.bucket.as_str()).copied().unwrap_or(record.placed);
             let known = self.buckets.get(&record.bucket);
-            if known.is_none_or(|known| (known.version, known.by) < (record.version, record.by)) {
+            if known.is_none_or(|known| known.rank() < record.rank()) {
                 self.buckets.insert(record.bucket.clone(), record);
             }
         }
@@ -474,4 +480,33 @@ fn all<T>(bytes: Bytes, decode: impl Fn(&mut Reader) -> Result<T, DecodeError>) 
         records.push(decode(&mut reader)?);
     }
     Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use annulus_storage::Replica;
+    use annulus_storage::engine::memory::MemoryEngine;
+
+    use super::*;
+
+    /// A disk of format 6 with a declaration of bucket `b`.
+    fn disk(version: u8, placed: u8) -> MemoryEngine {
+        let engine = MemoryEngine::new();
+        let mut replica = Replica::open(engine.clone(), annulus_ring::Partitions::default()).unwrap();
+        replica.put_meta("buckets", &[1, b'b', version, 7, 0, 0, 0, 0, 0, 0, 0, 0]);
+        replica.put_meta("placed", &[1, b'b', placed]);
+        replica.commit().unwrap();
+        engine
+    }
+
+    #[test]
+    fn a_later_declaration_loses_if_it_has_missed_a_change_of_the_placement() {
+        for disks in [[disk(5, 5), disk(9, 0)], [disk(9, 0), disk(5, 5)]] {
+            let mut cluster = Cluster::default();
+            disks.iter().for_each(|disk| cluster.learn(disk, 6).unwrap());
+            assert_eq!(cluster.buckets[&Bucket::parse("b").unwrap()].version, 5);
+        }
+    }
 }
