@@ -18,6 +18,7 @@ mod import;
 mod links;
 mod machines;
 mod options;
+mod protocols;
 mod quorum;
 mod records;
 mod regions;

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_coordinator::UPGRADE_STEP;
 use annulus_membership::{Contact, Hello};
 use annulus_node::Input;
 use annulus_protocol::{FrameReader, Heartbeat, MAX_HEARTBEAT_BYTES, Message, PeerRelay};
@@ -42,6 +43,9 @@ const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 /// How long a node that every peer refuses keeps trying. After a quick restart, peers may refuse it because they still see its
 /// previous incarnation as alive.
 const REFUSED_AFTER: Duration = Duration::from_secs(5);
+
+const WRONG_CLUSTER_OR_NAME: &str = "correct --join or --name. If another process took this node's name while it was down, stop that process, \
+    and start this node again with its data. Use an empty data directory only if this node belongs to no cluster yet";
 
 /// Sets the socket options for a connection between nodes. Errors are ignored: they mean that the socket is closed, and its first
 /// use will report that.
@@ -278,7 +282,7 @@ impl Connections {
 
     /// Returns the reasons once every needed contact has refused this node for [`REFUSED_AFTER`], and no peer ever accepted it.
     ///
-    /// The node must then stop: its data belongs to another cluster, or another node has its name.
+    /// The node must then stop: its data belongs to another cluster, another node has its name, or the others speak another protocol.
     pub(crate) async fn refused_by_all(&self) -> String {
         loop {
             self.refused.notified().await;
@@ -291,10 +295,14 @@ impl Connections {
                     .iter()
                     .map(|(contact, reason)| format!("{}: {reason}", contact.address))
                     .collect();
+                // A refusal has only a text, because all protocols must be able to read it.
+                let advice = if refusing.values().any(|reason| reason.contains(" protocol ")) {
+                    UPGRADE_STEP
+                } else {
+                    WRONG_CLUSTER_OR_NAME
+                };
                 return format!(
-                    "every known address refuses this node ({}); correct --join or --name. If another process took this node's name while it \
-                     was down, stop that process, and start this node again with its data. Use an empty data directory only if this node \
-                     belongs to no cluster yet",
+                    "every known address refuses this node ({}); {advice}",
                     reasons.join("; ")
                 );
             }
