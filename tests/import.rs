@@ -338,7 +338,7 @@ fn an_archive_of_all_buckets_restores_them_with_their_declarations() {
     let listed = String::from_utf8(listed.stdout).unwrap();
     let rows = listed.lines().skip(1).map(|row| {
         let mut cells = row.split_whitespace();
-        (cells.next().unwrap().to_owned(), cells.last().unwrap().to_owned())
+        (cells.next().unwrap().to_owned(), cells.nth(9).unwrap().to_owned())
     });
     let expected = [("carts", "no"), ("empty", "yes"), ("plain", "no"), ("visits", "yes")];
     let expected = expected.map(|(bucket, declared)| (bucket.to_owned(), declared.to_owned()));
