@@ -17,8 +17,7 @@ pub struct Replication {
     /// The partitions whose replicas differ.
     pub partitions: Vec<PartitionLag>,
     /// What the node stores.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub storage: Option<Storage>,
+    pub storage: Storage,
     /// The state of strong buckets. Left out if the cluster has never had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<Groups>,

@@ -158,7 +158,7 @@ async fn ask(reach: &Reach, member: Member, has_data: bool) -> Line {
         has_data,
         ready: reason.is_none(),
         reason,
-        storage: replication.as_ref().and_then(|said| said.storage),
+        storage: replication.as_ref().map(|said| said.storage),
         replication,
         partitions_unconfirmed,
         warnings: security.iter().flat_map(|said| said.warnings.clone()).collect(),

@@ -298,7 +298,7 @@ impl Fake {
                     ..api::PartitionLag::default()
                 }],
                 partitions_recovering: 0,
-                storage: Some(api::Storage::default()),
+                storage: api::Storage::default(),
                 groups: None,
             })),
             Request::Ready => Ok(Answer::Ready {

@@ -70,7 +70,7 @@ impl CatchUp {
             partitions_recovering: recovering.len() as u64,
             peers,
             partitions: partitions.into_values().collect(),
-            storage: Some(store.storage_view(cluster)),
+            storage: store.storage_view(cluster),
             groups: None,
         }
     }
