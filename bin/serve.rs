@@ -110,11 +110,12 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
     let serving = async move {
         let config = &config;
         let signals = Signals::listen().map_err(system("listening for signals"))?;
-        let directory = DataDirectory::open(&config.data_dir, config.name.as_str())?;
+        let mut directory = DataDirectory::open(&config.data_dir, config.name.as_str())?;
         let engine = EngineKind::choose(config.engine, &directory)?;
-        directory.clear_migration()?;
         let http = listen("--http", &config.http).await?;
         let peer = listen("--peer", &config.peer).await?;
+        directory.raise_format()?;
+        directory.clear_migration()?;
         Server::new(config, engine, directory, &http, peer)?
             .run(http, signals, on_ready)
             .await

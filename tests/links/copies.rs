@@ -98,7 +98,11 @@ fn the_follower_of_a_strong_counter_may_import_and_delete_it() {
 #[test]
 fn counters_from_an_old_archive_add_up_only_while_the_link_trusts_imports() {
     let [north, south, hub] = [(); 3].map(|()| Cluster::start(1));
-    let import = concat!("import ", env!("CARGO_MANIFEST_DIR"), "/tests/released/format-2.archive");
+    let import = concat!(
+        "import ",
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/released/format-2.archive"
+    );
     let warns = |shop: &Cluster| shop.command(import).contains("Counters of unknown origin");
     assert!(!warns(&north) && !warns(&south));
     hub.follow("north", "*", &north, json!({"standby": true}));

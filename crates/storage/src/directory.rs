@@ -117,11 +117,12 @@ pub struct DataDirectory {
     node: String,
     cluster: Option<String>,
     copies: Option<u8>,
+    has_older_format: bool,
     _lock: File,
 }
 
 impl DataDirectory {
-    /// Locks the directory for this process. Creates it if it does not exist, and raises an older format to [`FORMAT_VERSION`].
+    /// Locks the directory for this process. Creates it if it does not exist.
     ///
     /// # Errors
     /// If another process uses it, or if it belongs to another node or has a format that no node can start with; see [`DirectoryError`].
@@ -138,6 +139,7 @@ impl DataDirectory {
             node: node.to_owned(),
             cluster: None,
             copies: None,
+            has_older_format: false,
             _lock: lock,
         };
         match Identity::read(path)? {
@@ -152,21 +154,33 @@ impl DataDirectory {
             Some(identity) => {
                 directory.cluster = identity.cluster;
                 directory.copies = identity.copies;
-                if identity.format < FORMAT_VERSION {
-                    directory.write_identity()?;
-                }
+                directory.has_older_format = identity.format < FORMAT_VERSION;
             }
         }
         Ok(directory)
     }
 
-    /// Locks an existing directory for this process, whichever node it belongs to.
+    /// Locks an existing directory for this process, whichever node it belongs to, and raises its format.
     ///
     /// # Errors
     /// [`DirectoryError::Missing`] if there is none. Otherwise like [`DataDirectory::open`].
     pub fn open_existing(path: &Path) -> Result<DataDirectory, DirectoryError> {
         let identity = Identity::read(path)?.ok_or_else(|| DirectoryError::Missing { path: path.to_owned() })?;
-        DataDirectory::open(path, &identity.node)
+        let mut directory = DataDirectory::open(path, &identity.node)?;
+        directory.raise_format().map(|()| directory)
+    }
+
+    /// Raises an older format to [`FORMAT_VERSION`], so that no program of that format opens the directory again. Call it before anything in
+    /// the directory changes, but after the checks that can refuse a start.
+    ///
+    /// # Errors
+    /// If the identity file cannot be written.
+    pub fn raise_format(&mut self) -> Result<(), DirectoryError> {
+        if self.has_older_format {
+            self.write_identity()?;
+            self.has_older_format = false;
+        }
+        Ok(())
     }
 
     /// Its path.
@@ -542,8 +556,9 @@ mod tests {
             // A start has died while it raised the format.
             fs::write(place.path().join("identity.new"), "form").unwrap();
             DataDirectory::open(place.path(), "n2").unwrap_err();
+            let mut directory = DataDirectory::open(place.path(), "n1").unwrap();
             assert_eq!(fs::read_to_string(&identity).unwrap(), text(format));
-            DataDirectory::open(place.path(), "n1").unwrap();
+            directory.raise_format().unwrap();
             assert_eq!(fs::read_to_string(&identity).unwrap(), text(7));
         }
     }
