@@ -3,6 +3,8 @@
 
 mod support;
 
+// Tests begin in the order of their names, and this one takes longest.
+mod adding_nodes;
 mod addresses;
 mod archives;
 mod backup;
@@ -24,7 +26,6 @@ mod records;
 mod regions;
 mod released;
 mod restart;
-mod ring;
 mod security;
 mod sessions;
 mod siblings;

@@ -160,7 +160,10 @@ fn a_client_that_finds_the_owners_needs_no_forwards() {
             &urls,
         ];
         let output = run(&[&arguments, more].concat());
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        let warns = said.contains("these nodes are not release builds, so they are slower: n");
+        assert_eq!(warns, cfg!(debug_assertions), "{said}");
         forwards()
     };
     let before = bench(&[]);
