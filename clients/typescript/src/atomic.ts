@@ -3,7 +3,7 @@
 import type { CallOptions, Cluster } from "./cluster.js";
 import { AnnulusError } from "./errors.js";
 import { toJson } from "./json.js";
-import { checkNames, type Duration, durationText } from "./options.js";
+import { checkIfMatch, checkList, checkNames, type Duration, durationText } from "./options.js";
 import { type IdempotencyOptions, idempotencyHeaders } from "./strong.js";
 import { decodeVersion, encode, type Key, toBase64, toBytes, toText } from "./values.js";
 
@@ -53,6 +53,7 @@ export async function atomic<L extends readonly AnyLine[], T>(
   convert: (value: unknown) => T,
 ): Promise<LineResults<L, T>> {
   const call = cluster.begin(options, "idempotencyKey");
+  checkList(lines, "the lines");
   const [first] = lines;
   if (!first) return [] as LineResults<L, T>;
   const operation = `atomic batch in ${bucket}`;
@@ -79,6 +80,7 @@ const OWN_MEMBERS: Record<string, string[]> = {
 function lineText(bucket: string, line: AnyLine): string {
   // A condition with a typing mistake must not be ignored.
   checkNames(line, ["op", "key", "ifMatch", "ifAbsent", ...(OWN_MEMBERS[line.op] ?? [])]);
+  checkIfMatch(line);
   const common = {
     op: line.op,
     bucket,

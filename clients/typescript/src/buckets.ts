@@ -18,7 +18,7 @@ import {
 import { type Explanation, explanationOf, type KeyGroup } from "./inspect.js";
 import { toJson } from "./json.js";
 import { Lock, type LockOptions } from "./locks.js";
-import { CALL_OPTIONS, checkNames, checkObject, type Duration, durationText } from "./options.js";
+import { CALL_OPTIONS, checkList, checkNames, checkObject, type Duration, durationText } from "./options.js";
 import { Progress } from "./progress.js";
 import { type Call, now, wait } from "./queue.js";
 import {
@@ -283,7 +283,7 @@ abstract class Keys {
     let count = 0;
     let deletions: Promise<unknown>[] = [];
     for await (const page of this.#pages("", options)) {
-      const deletion = this.batch("delete", new Map(page.map((key) => [key, {}])), options, undefined);
+      const deletion = this.batch("delete", withoutMembers(page), options, undefined);
       deletion.catch(() => {}); // It is thrown below.
       deletions.push(deletion);
       count += page.length;
@@ -336,7 +336,7 @@ abstract class Keys {
     ttl,
     ...settings
   }: SettingsPatch & { lacksKeys?: boolean }): Uint8Array {
-    const lifetime = typeof ttl === "number" ? durationText(ttl) : ttl;
+    const lifetime = ttl === undefined || ttl === null ? ttl : durationText(ttl);
     // If `siblings` were named, a forgotten `conflicts` would change an `lww` bucket that has keys.
     const conflicts = this.conflicts === "siblings" ? undefined : this.conflicts;
     const renamed = { max_siblings: maxSiblings, accept_loss: acceptLoss };
@@ -718,7 +718,7 @@ export class Bucket<T> extends Keys {
    * an `etag`.
    */
   async readMany<K extends Key>(keys: Iterable<K>, options: ReadOptions = {}): Promise<Map<K, Entry<T>>> {
-    return this.batch("get", new Map(Array.from(keys, (key) => [key, {}])), options, this.#merge);
+    return this.batch("get", withoutMembers(keys), options, this.#merge);
   }
 
   /**
@@ -730,8 +730,13 @@ export class Bucket<T> extends Keys {
    * `timeout` limits each request, not the whole call. If the cluster stops answering, the rest is not sent.
    */
   async putMany(values: Iterable<readonly [Key, T]>, options: TtlOptions = {}): Promise<void> {
+    checkList(values, "the pairs");
     const members = new Map<Key, object>();
-    for (const [key, value] of values) {
+    for (const pair of values) {
+      if (!Array.isArray(pair) || pair.length !== 2) {
+        throw new TypeError("each item must be a pair [key, value], so nothing was written. Options follow the list");
+      }
+      const [key, value] = pair;
       const [body, contentType] = encode(value);
       members.set(key, { value: toBase64(body), content_type: contentType });
     }
@@ -740,8 +745,14 @@ export class Bucket<T> extends Keys {
 
   /** Deletes many keys in few requests. As `putMany`. */
   async deleteMany(keys: Iterable<Key>, options: WriteOptions = {}): Promise<void> {
-    await this.batch("delete", new Map(Array.from(keys, (key) => [key, {}])), options, this.#merge);
+    await this.batch("delete", withoutMembers(keys), options, this.#merge);
   }
+}
+
+/** For a batch whose lines have only a key. */
+function withoutMembers<K extends Key>(keys: Iterable<K>): Map<K, object> {
+  checkList(keys, "the keys");
+  return new Map(Array.from(keys, (key) => [key, {}]));
 }
 
 /** A key, and what a batch says about it. */

@@ -28,7 +28,7 @@ import {
 import { toJson } from "./json.js";
 import { Links } from "./links.js";
 import type { Node, Region } from "./nodes.js";
-import { checkNames, type Duration } from "./options.js";
+import { checkList, checkNames, type Duration } from "./options.js";
 import type { Call } from "./queue.js";
 import type { Trace } from "./tracing.js";
 import { type Key, type Merge, textOrBytes, toBytes, toText } from "./values.js";
@@ -230,6 +230,7 @@ export class Client extends Buckets {
    * Returns the ID of the change of the ring. The copies move in the background.
    */
   async pin(regions: readonly string[], options: CallOptions = {}): Promise<string> {
+    checkList(regions, "the regions");
     return this.#changeRing("pin the ring", { pin: regions }, this.cluster.begin(options));
   }
 

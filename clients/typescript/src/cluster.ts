@@ -4,7 +4,7 @@ import { responds } from "./connect.js";
 import { type Credentials, isPrivate } from "./credentials.js";
 import { AnnulusError, type Failure, failed, type Outcome, outcomeOf, type Problem } from "./errors.js";
 import { Nodes, type Target } from "./nodes.js";
-import { CALL_OPTIONS, checkNames, type Duration, milliseconds } from "./options.js";
+import { CALL_OPTIONS, checkIfMatch, checkNames, type Duration, milliseconds } from "./options.js";
 import { type Call, LONGEST_TIMER, now, Queue, wait } from "./queue.js";
 import { Consistencies, isStrongAnswer, notStrong } from "./strong.js";
 import { failedHandshake } from "./tls.js";
@@ -142,6 +142,7 @@ export class Cluster {
   /** `names` are the options of this call besides those of `CallOptions`. */
   begin(options: CallOptions, ...names: string[]): Call {
     checkNames(options, [...names, ...CALL_OPTIONS]);
+    checkIfMatch(options);
     const { signal, explain } = options;
     if (explain !== undefined && typeof explain !== "function") {
       throw new TypeError('the option "explain" must be a function, such as console.log. It gets the steps');

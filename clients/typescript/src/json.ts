@@ -14,6 +14,9 @@ export function toJson(value: unknown): string {
 /** What to do about text that is not valid Unicode. */
 export const HALF_CHARACTER = "It has half of a character, which toWellFormed() replaces";
 
+/** Missing in older browsers, which cannot make such objects either. */
+const { isRawJSON } = JSON as { isRawJSON?: (value: unknown) => boolean };
+
 class Writer {
   /** Where the current member is, for messages. */
   readonly #path: (string | number)[] = [];
@@ -23,7 +26,8 @@ class Writer {
   write(original: unknown): string | undefined {
     const value = this.#convert(original);
     if (typeof value === "string") return this.#text(value);
-    if (typeof value === "number" && !Number.isFinite(value)) this.#refuse(String(value));
+    if (typeof value === "number") return this.#number(value);
+    if (isRawJSON?.(value)) return (value as { rawJSON: string }).rawJSON;
     if (value === undefined && typeof this.#path.at(-1) === "string") return undefined;
     if (value === undefined)
       this.#refuse("undefined", this.#path.length ? "Use null" : "To remove a key, use delete()");
@@ -45,6 +49,13 @@ class Writer {
     if (typeof toJSON === "function") return toJSON.call(value, String(this.#path.at(-1) ?? ""));
     const isBoxed = value instanceof Number || value instanceof String || value instanceof Boolean;
     return isBoxed ? value.valueOf() : value;
+  }
+
+  /** A large number gets an exponent, because only digits would return as a `bigint`. */
+  #number(value: number): string {
+    if (!Number.isFinite(value)) this.#refuse(String(value));
+    if (Object.is(value, -0)) return "-0";
+    return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
   }
 
   /** JSON can escape half of a character, but many readers replace or refuse it. */
@@ -108,7 +119,7 @@ class Writer {
   }
 }
 
-/** Reads JSON. Integers that a `number` would round become a `bigint`. */
+/** Reads JSON. Integers beyond `Number.MAX_SAFE_INTEGER` become a `bigint`. */
 export function fromJson(text: string): unknown {
   return JSON.parse(text, /\d{16}/.test(text) ? exactInteger : undefined);
 }
@@ -120,5 +131,5 @@ function exactInteger(_name: string, value: unknown, context?: { source?: string
     warn("a value with a large number stays bytes. To read it exactly, use Node.js 26 or a current browser");
     throw new SyntaxError("the number would be rounded");
   }
-  return /^-?\d+$/.test(source) && String(value) !== source ? BigInt(source) : value;
+  return /^-?\d+$/.test(source) ? BigInt(source) : value;
 }

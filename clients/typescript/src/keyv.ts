@@ -3,7 +3,7 @@
 import { Checked, type Connection, clientOf, hasStrongValues, type Need, SetupError, Values } from "./adapters.js";
 import type { Bucket } from "./buckets.js";
 import { AnnulusError } from "./errors.js";
-import { checkNames } from "./options.js";
+import { checkList, checkNames } from "./options.js";
 import { warn } from "./warnings.js";
 
 export { type Connection, SetupError } from "./adapters.js";
@@ -70,6 +70,7 @@ export class KeyvStore {
   }
 
   async getMany<Value>(keys: string[]): Promise<(Value | undefined)[]> {
+    checkList(keys, "the keys");
     return (await this.#use((values) => values.getMany(keys))) as (Value | undefined)[];
   }
 
@@ -88,6 +89,7 @@ export class KeyvStore {
   }
 
   async setMany(entries: { key: string; value: unknown; ttl?: number }[]): Promise<Stored> {
+    checkList(entries, "the entries");
     const items = entries.map(({ key, value, ttl }) => ({ key, value, ttl: ttl || Number.POSITIVE_INFINITY }));
     await this.#use((values) => values.setMany(items));
     return entries.map(() => true) as Stored;
@@ -100,6 +102,7 @@ export class KeyvStore {
 
   /** Returns whether all keys had a value. For Keyv 6, it returns that for each key. */
   async deleteMany(keys: string[]): Promise<boolean> {
+    checkList(keys, "the keys");
     const results = await this.#use(async (values) => {
       const deleted: boolean[] = [];
       // Calls wait for their turn, and the timeout includes that time.

@@ -1,4 +1,4 @@
-/** Durations, and the names of options. */
+/** Durations, and the checks of options and arguments. */
 
 /** Milliseconds, or text such as `"90s"`, `"1h"` or `"1h 30m"`. */
 export type Duration = number | string;
@@ -14,12 +14,15 @@ export function milliseconds(duration: Duration): number {
       (a, b) => a + b,
     );
   }
-  throw new TypeError(`invalid duration ${JSON.stringify(duration)}: use milliseconds, or text such as "90s" or "1h"`);
+  let shown = `of the type ${kindOf(duration)}`;
+  if (typeof duration === "number") shown = String(duration);
+  if (typeof duration === "string") shown = JSON.stringify(duration);
+  throw new TypeError(`invalid duration ${shown}: use milliseconds, or text such as "90s" or "1h"`);
 }
 
 /** Returns a duration as the nodes take it. They know more units than this library, so text stays as it is. */
 export function durationText(duration: Duration): string {
-  return typeof duration === "number" ? `${Math.ceil(milliseconds(duration))}ms` : duration;
+  return typeof duration === "string" ? duration : `${Math.ceil(milliseconds(duration))}ms`;
 }
 
 /** The options that every call takes. */
@@ -43,6 +46,22 @@ export function kindOf(value: unknown): string {
 export function checkObject(value: object, what: string): void {
   const kind = kindOf(value);
   if (kind !== "Object" && kind !== "Module") throw new TypeError(`${what} must be an object, not ${kind}`);
+}
+
+/** Refuses what is no list. Text and bytes are none: each of their characters would count as an item. */
+export function checkList(items: Iterable<unknown>, what: string): void {
+  const kind = kindOf(items);
+  if (kind === "String" || ArrayBuffer.isView(items) || typeof items?.[Symbol.iterator] !== "function") {
+    throw new TypeError(`${what} must be a list, such as an array, not ${kind}. Nothing was sent`);
+  }
+}
+
+/** Refuses an `ifMatch` that is there but has no ETag. The write would have no condition. */
+export function checkIfMatch(options: object): void {
+  if (!("ifMatch" in options) || (typeof options.ifMatch === "string" && options.ifMatch !== "")) return;
+  const found = options.ifMatch === "" ? "empty" : kindOf(options.ifMatch);
+  const advice = 'If an entry has no "etag", pass its "context". To write without a condition, leave "ifMatch" out';
+  throw new TypeError(`"ifMatch" must be an ETag, not ${found}, so nothing was written. ${advice}`);
 }
 
 /** Refuses options that do not exist, so that a typing mistake does not change what a call does. */

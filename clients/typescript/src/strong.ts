@@ -35,11 +35,15 @@ interface Guards {
   ifAbsent?: boolean;
 }
 
-/** Makes a condition of the context of a strong bucket, which takes no contexts. */
+/**
+ * Makes one condition of the context of a strong bucket, which takes no contexts, and the other conditions. If they
+ * contradict each other, it is one that never holds: no value has the ETag of a key without a value.
+ */
 export function asCondition({ context, ifMatch, ifAbsent }: Guards): Guards {
   if (!context || !/^\d{1,16}$/.test(context)) return { context, ifMatch, ifAbsent };
-  if (ifMatch !== undefined || ifAbsent) return { ifMatch, ifAbsent };
-  return context === ABSENT ? { ifAbsent: true } : { ifMatch: `"${context}"` };
+  if (context === ABSENT && ifMatch === undefined) return { ifAbsent: true };
+  const agrees = !ifAbsent && (ifMatch ?? "*").split(",").some((etag) => ["*", `"${context}"`].includes(etag.trim()));
+  return { ifMatch: `"${agrees ? context : ABSENT}"` };
 }
 
 /** The headers that make a retry count once. A key of the client's own is only needed until the call ends. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "annulus";
+import { KeyvStore } from "annulus/keyv";
 import { startNode } from "annulus/testing";
 
 let requests = 0;
@@ -112,10 +113,48 @@ const mistakes: [call: () => unknown, message: RegExp][] = [
   [() => client.pin(any(new Set(["eu"]))), /a Set \(at pin\)/],
   [() => accounts.put("a", { limits: { bytes: Number.NaN } }), /NaN \(at limits\.bytes\)/],
   [() => links.put("l", { bucket: "b", from: any(new Set(["a"])) }), /a Set \(at from\)/],
+  [() => bucket.put("k", 1, { ttl: Number.NaN }), /invalid duration NaN: use milliseconds/],
+  [() => bucket.put("k", 1, { ttl: any(new Date()) }), /invalid duration of the type Date/],
+  [() => bucket.configure({ ttl: any(new Date()) }), /duration of the type Date/],
+  [() => bucket.atomic([{ op: "put", key: "k", value: 1, ttl: any(null) }]), /duration of the type Null/],
 ];
 for (const [call, message] of mistakes) {
   test(`a mistake is explained: ${message.source}`, () => assertRefused(call, message));
 }
+
+test("one key is no list", async () => {
+  const store = new KeyvStore(client);
+  const calls = [
+    ...[bucket.getMany, bucket.readMany, bucket.putMany, bucket.deleteMany, bucket.atomic].map((f) => f.bind(bucket)),
+    ...[store.getMany, store.hasMany, store.setMany, store.deleteMany].map((f) => f.bind(store)),
+    client.pin.bind(client),
+  ] as ((items: unknown) => unknown)[];
+  for (const call of calls) {
+    for (const items of ["12", "", Object("12"), Buffer.from("12"), 12, { k: 1 }]) {
+      await assertRefused(() => call(items), /must be a list/);
+    }
+  }
+});
+
+test("putMany takes only pairs", async () => {
+  for (const pair of ["ab", Buffer.from("ab"), ["k"], ["k", 1, { ttl: "1h" }], { key: "k", value: 1 }]) {
+    await assertRefused(() => bucket.putMany([["first", 1], any(pair)]), /must be a pair/);
+  }
+});
+
+test("an ifMatch without an ETag is refused", async () => {
+  for (const ifMatch of [undefined, null, "", 5].map(any)) {
+    for (const call of [
+      () => bucket.put("k", 1, { ifMatch }),
+      () => bucket.delete("k", { ifMatch }),
+      () => bucket.touch("k", { ttl: "1h", ifMatch }),
+      () => bucket.atomic([{ op: "put", key: "k", value: 1, ifMatch }]),
+      () => accounts.put("a", {}, { ifMatch }),
+    ]) {
+      await assertRefused(call, /"ifMatch" must be an ETag/);
+    }
+  }
+});
 
 test("reads and writes can share one object of options", async () => {
   const options = { r: 1, w: 1, sloppy: false, durability: "memory", timeout: "5s" } as const;

@@ -20,6 +20,25 @@ async function strong<T = number>(name: string): Promise<Bucket<T>> {
 
 const add = (n = 0) => n + 1;
 
+test("a context and a condition must both hold", async () => {
+  const bucket = await strong<number>("both");
+  const stale = await bucket.write("k", 1, { context: "0", ifAbsent: true });
+  const { context, etag } = await bucket.write("k", 2, { context: stale.context, ifMatch: "*" });
+  for (const options of [
+    { context: stale.context, ifMatch: "*" },
+    { context: stale.context, ifMatch: etag },
+    { context, ifMatch: stale.etag },
+    { context: "0", ifMatch: "*" },
+  ]) {
+    await assert.rejects(bucket.put("k", 3, options), ConditionFailedError);
+    await assert.rejects(bucket.delete("k", options), ConditionFailedError);
+  }
+  await bucket.delete("k", { context, ifMatch: etag });
+  await assert.rejects(bucket.put("k", 3, { context, ifAbsent: true }), ConditionFailedError);
+  await assert.rejects(bucket.put("k", 3, { context: "0", ifMatch: "*" }), ConditionFailedError);
+  assert.equal(await bucket.get("k"), undefined);
+});
+
 test("revisions rise, and contexts are conditions", async () => {
   const bucket = await strong("revisions");
   const absent = await bucket.read("k");

@@ -32,6 +32,12 @@ for (const value of [
   "",
   null,
   2n ** 70n,
+  1234567890123456800n,
+  -(10n ** 20n),
+  2 ** 53,
+  2 ** 60,
+  -1e20,
+  -0,
 ]) {
   test(`a value is returned as it was stored: ${String(value)} (${typeof value})`, async () => {
     const { bucket } = storage();
@@ -111,6 +117,8 @@ for (const [value, message] of refused) {
   });
 }
 
+type RawJson = { rawJSON(text: string): unknown };
+
 test("what JSON.stringify can express looks the same", async () => {
   class Cart {
     items = ["milk"];
@@ -125,7 +133,7 @@ test("what JSON.stringify can express looks the same", async () => {
     date: new Date(0),
     url: new URL("http://a/"),
     missing: undefined,
-    numbers: [-0, 1e21, 1e-7, 2 ** 60, Object(5)],
+    numbers: [1e21, 1e-7, Number.MAX_SAFE_INTEGER, Object(5), (JSON as unknown as RawJson).rawJSON("1.50")],
     twice: [shared, shared],
     quote: 'a "b" \\ \n \u2028 👍',
     empty: [{}, Object.create(null), runInNewContext("({})")],
@@ -142,7 +150,7 @@ test("large integers of others stay exact, also in what update writes", async ()
   const { bucket, stored } = storage(json);
   assert.deepEqual(await bucket.get("k"), {
     id: 9007199254740993n,
-    list: [-12345678901234567890n, 2 ** 60, 5],
+    list: [-12345678901234567890n, 1152921504606847000n, 5],
     text: '9007199254740993"',
   });
   await bucket.update("k", (value) => value);
