@@ -14,7 +14,7 @@ from ._cluster import Plan, Request
 from ._http import Response
 from ._json import to_json
 from ._methods import checked, method
-from ._options import check_names
+from ._options import as_list, check_names, check_type
 from ._strong import condition_headers
 from ._values import Key, parse_time, time_text
 
@@ -81,6 +81,9 @@ class Accounts(BaseClient):
         token nobody has: use `replace_token`.
         """
         check_names("AccountLimits", limits or {}, AccountLimits.__optional_keys__)
+        rights = as_list(rights, "the rights")
+        for one in rights:
+            check_type(one, Right, "each of the rights", "a Right")
         document = {
             "rights": [{"bucket": one.bucket, "may": one.may, "prefix": json_key(one.prefix)} for one in rights],
             "admin": admin,
@@ -88,9 +91,9 @@ class Accounts(BaseClient):
             "limits": limits,
             "expires": time_text(expires) if expires else None,
         }
+        headers = {"content-type": "application/json", **condition_headers(None, if_match, if_absent)}
         if if_match is not None and not if_match.isprintable():
             raise ValueError("if_match cannot be sent as an HTTP header. Nothing was written")
-        headers = {"content-type": "application/json", **condition_headers(None, if_match, if_absent)}
         content = to_json(document)
         return self._account(Request(f"put account {name}", "PUT", path_of(name), True, {}, headers, content))
 

@@ -12,8 +12,8 @@ from typing import Any
 from ._http import Response
 from ._json import to_json
 from ._methods import checked
-from ._options import Duration, json_members
-from ._values import Key, Version, encode, parse_time
+from ._options import Duration, check_if_match, json_members
+from ._values import Key, Version, checked_meta, encode, parse_time
 
 
 @dataclass(frozen=True)
@@ -63,7 +63,7 @@ class Put(Line):
     def _members(self) -> dict[str, Any]:
         content, usual_type = encode(self.value)
         members = {"op": "put", "value": b64encode(content).decode(), "content_type": self.content_type or usual_type}
-        return {**members, "ttl": self.ttl, "meta": dict(self.meta) if self.meta else None}
+        return {**members, "ttl": self.ttl, "meta": checked_meta(self.meta) or None}
 
 
 @checked
@@ -102,6 +102,7 @@ class LineResult:
 
 
 def line_bytes(bucket: str, key: bytes, line: Line) -> bytes:
+    check_if_match(line.if_match)
     members = {"bucket": bucket, "key_base64": b64encode(key).decode(), **line._members()}
     members |= {"if_match": line.if_match, "if_none_match": "*" if line.if_absent else None}
     return to_json(json_members(members)) + b"\n"

@@ -62,12 +62,14 @@ from ._options import (
     SettingsPatch,
     UpdateOptions,
     WriteOptions,
+    as_list,
+    check_type,
     json_members,
 )
 from ._progress import Progress
 from ._strong import ABSENT, condition_headers, context_of, declarable, idempotency_headers, revision_of
 from ._tracing import Trace
-from ._values import META, Entry, Key, KeyPage, Merge, Written, encode, region_and_lag, time_text
+from ._values import META, Entry, Key, KeyPage, Merge, Written, checked_meta, encode, region_and_lag, time_text
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -273,10 +275,11 @@ class BaseBucket:
         The bucket must be strong. All keys must have the same part in braces, such as `{eve}/cart` and `{eve}/points`.
         A batch has at most 100 lines, and each key once. If a condition fails, `ConditionFailedError` has the `line`.
         """
-        lines = list(lines)
+        lines = as_list(lines, "the lines")
         if not lines:
             return []
         for line in lines:
+            check_type(line, Line, "each of the lines", "a Line, such as Put(key, value)")
             check_key(line.key)
         content = b"".join(line_bytes(self.name, as_bytes(line.key), line) for line in lines)
         name, end = f"atomic batch in {self.name}", self._cluster.end(timeout)
@@ -436,6 +439,7 @@ class BaseBucket:
         if verb != "GET" and (given_key is not None or self._may_be_strong(headers)):
             headers |= idempotency_headers(given_key, end - self._cluster.now())
         for name, text in headers.items():
+            check_type(text, str, name, "str")
             if not re.fullmatch(r"[\w-]+", name, re.ASCII) or not text.isprintable() or text != text.strip():
                 # Tokens must not get into logs.
                 shown = f"{name}: {text!r}" if name.startswith(META) else name
@@ -638,7 +642,7 @@ class Values(BaseBucket):
         if idempotent and (if_match is not None or if_absent):
             raise ValueError("a write with a condition cannot be idempotent: it would fail after its own first attempt")
         content, usual_type = encode(value)
-        headers = {META + name: text for name, text in (meta or {}).items()}
+        headers = {META + name: text for name, text in checked_meta(meta).items()}
         headers |= {"content-type": content_type or usual_type, **condition_headers(context, if_match, if_absent)}
         response = yield from self._send(
             "PUT", key, *self._parameters(options), headers, content, idempotent, given_key
@@ -766,7 +770,7 @@ class Values(BaseBucket):
     @method
     def get_many(self, keys: Iterable[K], **options: Unpack[ReadOptions]) -> Plan[dict[K, Any]]:
         """Returns the values of those keys that have one. Not part of a session. `timeout` limits each request."""
-        entries = yield from self._batch("get", {key: {} for key in keys}, options)
+        entries = yield from self._batch("get", {key: {} for key in as_list(keys, "the keys")}, options)
         values: dict[K, Any] = {}
         errors: dict[K, AnnulusError] = {}
         for key, entry in entries.items():
@@ -785,7 +789,7 @@ class Values(BaseBucket):
 
         Only the entries of a strong bucket have an `etag`.
         """
-        return self._batch("get", {key: {} for key in keys}, options)
+        return self._batch("get", {key: {} for key in as_list(keys, "the keys")}, options)
 
     @method
     def put_many(self, values: Mapping[K, Any], **options: Unpack[PutOptions]) -> Plan[None]:
@@ -795,6 +799,7 @@ class Values(BaseBucket):
 
         `timeout` limits each request, not the whole call. If the cluster stops answering, the rest is not sent.
         """
+        check_type(values, Mapping, "the values", "a dictionary")
         encoded = {key: encode(value) for key, value in values.items()}
         members = {key: {"value": base64(content), "content_type": kind} for key, (content, kind) in encoded.items()}
         yield from self._batch("put", members, options)
@@ -802,7 +807,7 @@ class Values(BaseBucket):
     @method
     def delete_many(self, keys: Iterable[K], **options: Unpack[WriteOptions]) -> Plan[None]:
         """Deletes many keys in few requests. As `put_many`."""
-        yield from self._batch("delete", {key: {} for key in keys}, options)
+        yield from self._batch("delete", {key: {} for key in as_list(keys, "the keys")}, options)
 
 
 CLEAR_TOGETHER = 10_000

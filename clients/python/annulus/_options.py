@@ -1,4 +1,4 @@
-"""The options of calls: their names, and how they are sent."""
+"""The options and arguments of calls: how they are checked and sent."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 from difflib import get_close_matches
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, TypeVar
+
+T = TypeVar("T")
 
 Quorum = int | Literal["one", "quorum", "all", "local_quorum", "each_quorum"]
 """How many replicas must answer. The last two are only for buckets with `regions`."""
@@ -124,16 +126,17 @@ def seconds(duration: Duration) -> float:
     """The length of a duration in any of its forms."""
     if isinstance(duration, timedelta):
         return duration.total_seconds()
+    problem = f"invalid duration {duration!r}: use seconds, a timedelta, or a text such as '90s' or '1h'"
     if isinstance(duration, str):
         parts = re.findall(r"(\d+(?:\.\d+)?) *([a-zA-Z]+)", duration, re.ASCII)
         is_whole = re.fullmatch(r"( *\d+(\.\d+)? *[a-zA-Z]+)+ *", duration, re.ASCII)
         if not is_whole or any(unit not in UNITS for _, unit in parts):
-            raise ValueError(
-                f"invalid duration {duration!r}: use seconds, a timedelta, or a text such as '90s' or '1h'"
-            )
+            raise ValueError(problem)
         return sum(float(number) * UNITS[unit] for number, unit in parts)
+    if isinstance(duration, bool) or not hasattr(duration, "__float__"):
+        raise TypeError(problem)
     if not math.isfinite(duration):
-        raise ValueError(f"invalid duration {duration!r}")
+        raise ValueError(problem)
     return float(duration)
 
 
@@ -154,6 +157,23 @@ def check_names(operation: str, names: Iterable[str], known: Collection[str]) ->
     for name in names:
         if name not in known:
             raise TypeError(f"{operation}() has no option {name!r}. {advice_for(str(name), known)}")
+
+
+def check_type(value: object, kind: type, what: str, expected: str) -> None:
+    if not isinstance(value, kind):
+        raise TypeError(f"{what} must be {expected}, not {type(value).__name__}. Nothing was sent")
+
+
+def as_list(items: Iterable[T], what: str) -> list[T]:
+    """Text and bytes are no lists: each of their characters would count as an item."""
+    if isinstance(items, (str, bytes, bytearray, memoryview)) or not isinstance(items, Iterable):
+        raise TypeError(f"{what} must be a list or another iterable, not {type(items).__name__}. Nothing was sent")
+    return list(items)
+
+
+def check_if_match(etag: str | None) -> None:
+    if etag is not None and not (isinstance(etag, str) and etag):
+        raise TypeError(f"if_match must be an ETag, such as entry.etag, not {etag!r}. Nothing was written")
 
 
 def advice_for(name: str, known: Collection[str]) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ._http import Response
+from ._options import check_if_match, check_type
 
 ABSENT = "0"
 """The context of a key without a value. That of any other key in a strong bucket is its revision."""
@@ -41,10 +42,20 @@ def is_strong_answer(response: Response) -> bool:
 
 
 def condition_headers(context: str | None, if_match: str | None = None, if_absent: bool = False) -> dict[str, str]:
-    """The headers that say what a write may replace. The context of a strong bucket becomes a condition."""
+    """The headers that say what a write may replace.
+
+    The context of a strong bucket and the other conditions become one condition. If they contradict each other, it is
+    one that never holds: no value has the ETag of a key without a value.
+    """
+    check_if_match(if_match)
+    if context is not None:
+        check_type(context, str, "context", "str")
     if context and re.fullmatch(r"[0-9]{1,16}", context):
-        if if_match is None and not if_absent:
-            if_match, if_absent = (None, True) if context == ABSENT else (f'"{context}"', False)
+        if context == ABSENT and if_match is None:
+            if_absent = True
+        else:
+            agrees = not if_absent and any(tag.strip() in ("*", f'"{context}"') for tag in (if_match or "*").split(","))
+            if_match, if_absent = f'"{context if agrees else ABSENT}"', False
         context = None
     headers = {"annulus-context": context, "if-match": if_match, "if-none-match": "*" if if_absent else None}
     return {name: value for name, value in headers.items() if value is not None}

@@ -13,7 +13,8 @@ from typing import Any
 
 from ._errors import SiblingsError
 from ._http import Response
-from ._json import as_bytes, to_json
+from ._json import as_bytes, check, to_json
+from ._options import check_type
 from ._strong import ABSENT, context_of, revision_of
 
 Key = str | bytes
@@ -33,6 +34,17 @@ def encode(value: Any) -> tuple[bytes, str]:
     if isinstance(value, str):
         return as_bytes(value, "the value"), "text/plain; charset=utf-8"
     return to_json(value), "application/json"
+
+
+def checked_meta(meta: Mapping[str, str] | None) -> dict[str, str]:
+    """Refuses metadata whose names or values are not text."""
+    if meta is None:
+        return {}
+    check_type(meta, Mapping, "meta", "a dictionary")
+    for name, text in meta.items():
+        check_type(text, str, f"meta[{name!r}]", "str")
+    check({"meta": dict(meta)})
+    return dict(meta)
 
 
 def decode(data: bytes, content_type: str) -> Any:

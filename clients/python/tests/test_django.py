@@ -62,6 +62,12 @@ def test_package_works_without_django() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
+def test_one_key_is_no_list(cache: AnnulusCache) -> None:
+    for call in (cache.get_many, cache.delete_many):
+        with pytest.raises(TypeError, match="must be a list"):
+            call("12")
+
+
 def test_threads_declare_the_bucket_and_one_wins_each_race(cluster: LocalCluster) -> None:
     def open_own(number: int) -> AnnulusCache:
         return open_cache(cluster, "", bucket="django-race", timeout=30 + number)  # So each has its own client.

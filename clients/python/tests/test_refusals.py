@@ -80,14 +80,48 @@ MISTAKES: dict[str, Callable[[Any], object]] = {
     r"key of the type int \(at \['meta'\]\)": lambda c: c.bucket("b").atomic([Put("k", 1, meta=NUMBERED)]),
     r"key of the type int \(at \['regions'\]\)": lambda c: c.bucket("b").declare(regions={1: 3}),
     r"nan \(at \['n'\]\)": lambda c: c.bucket("b").configure(n=float("nan")),
+    r"meta\['a'\] must be str, not int": lambda c: c.bucket("b").put("k", 1, meta={"a": 1}),
+    r"meta\['b'\] must be str, not int": lambda c: c.bucket("b").atomic([Put("k", 1, meta=COUNTED)]),
+    "meta must be a dictionary, not str": lambda c: c.bucket("b").put("k", 1, meta="a"),
+    "content-type must be str, not int": lambda c: c.bucket("b").put("k", 1, content_type=5),
+    "context must be str, not int": lambda c: c.bucket("b").put("k", 1, context=5),
+    "values must be a dictionary, not list": lambda c: c.bucket("b").put_many(["ab"]),
+    "lines must be a Line, .* not dict": lambda c: c.bucket("b").atomic([{"op": "get", "key": "k"}]),
+    "rights must be a Right, not dict": lambda c: c.put_account("a", [{"bucket": "b"}]),
+    "invalid duration True": lambda c: c.bucket("b").put("k", 1, ttl=True),
+    "invalid duration datetime.date": lambda c: c.bucket("b").put("k", 1, ttl=date(2027, 1, 1)),
 }
 NUMBERED: Any = {1: "a"}
+COUNTED: Any = {"b": 1}
 
 
 @pytest.mark.parametrize("message", MISTAKES)
 def test_mistake_is_explained(client: Any, message: str) -> None:
     with pytest.raises((TypeError, ValueError), match=message):
         perform(MISTAKES[message](client))
+
+
+@pytest.mark.parametrize("items", ["12", "", b"12", bytearray(b"12"), 12])
+def test_one_key_is_no_list(client: Any, items: Any) -> None:
+    bucket = client.bucket("b")
+    for call in (bucket.get_many, bucket.read_many, bucket.delete_many, bucket.atomic):
+        with pytest.raises(TypeError, match="must be a list"):
+            perform(call(items))
+
+
+@pytest.mark.parametrize("etag", ["", 5, b'"1"'])
+def test_if_match_must_be_an_etag(client: Any, etag: Any) -> None:
+    bucket = client.bucket("b")
+    writes: list[Callable[[], object]] = [
+        lambda: bucket.put("k", 1, if_match=etag),
+        lambda: bucket.delete("k", if_match=etag),
+        lambda: bucket.touch("k", ttl=5, if_match=etag),
+        lambda: bucket.atomic([Put("k", 1, if_match=etag)]),
+        lambda: client.put_account("a", if_match=etag),
+    ]
+    for write in writes:
+        with pytest.raises(TypeError, match="if_match must be an ETag"):
+            perform(write())
 
 
 CIRCULAR: list[Any] = []

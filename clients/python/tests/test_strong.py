@@ -35,6 +35,23 @@ def strong(client: Client, name: str) -> Bucket:
     return bucket
 
 
+def test_context_and_condition_must_both_hold(client: Client) -> None:
+    bucket = strong(client, "both")
+    stale = bucket.write("k", 1, context="0", if_absent=True)
+    latest = bucket.write("k", 2, context=stale.context, if_match="*")
+    for context, etag in [(stale.context, "*"), (stale.context, latest.etag), (latest.context, stale.etag), ("0", "*")]:
+        with pytest.raises(ConditionFailedError):
+            bucket.put("k", 3, context=context, if_match=etag)
+        with pytest.raises(ConditionFailedError):
+            bucket.delete("k", context=context, if_match=etag)
+    bucket.delete("k", context=latest.context, if_match=latest.etag)
+    with pytest.raises(ConditionFailedError):
+        bucket.put("k", 3, context=latest.context, if_absent=True)
+    with pytest.raises(ConditionFailedError):
+        bucket.put("k", 3, context="0", if_match="*")
+    assert bucket.get("k") is None
+
+
 def test_revisions_rise_and_contexts_are_conditions(client: Client) -> None:
     bucket = strong(client, "revisions")
     absent = bucket.read("k")

@@ -11,7 +11,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from .._clients import Client
-from .._options import check_names
+from .._options import as_list, check_names
 from ._store import Store, name_of
 
 OPTIONS = frozenset(inspect.signature(Client).parameters) - {"urls"} | {"bucket"}
@@ -51,7 +51,7 @@ class AnnulusCache(BaseCache):
         return name_of(str(self.key_prefix), self.make_and_validate_key(key, version))
 
     def _names(self, keys: Iterable[Any], version: int | None) -> dict[bytes, Any]:
-        return {self._name(key, version): key for key in keys}
+        return {self._name(key, version): key for key in as_list(keys, "the keys")}
 
     def _seconds(self, timeout: float | None) -> float | None:
         return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
