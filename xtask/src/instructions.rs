@@ -96,10 +96,9 @@ pub(crate) fn check_release(root: &Path) -> Result<(), String> {
 }
 
 fn test_program(root: &Path) -> Result<PathBuf, String> {
-    // `cargo test --workspace` has built the same program. Incremental builds have other counts.
+    // `cargo test --workspace` has built the same program.
     let built = Command::new("cargo")
         .args(["test", "--workspace", "--test", "cluster", "--no-run"])
-        .env("CARGO_INCREMENTAL", "0")
         .current_dir(root)
         .output()
         .map_err(|error| format!("cannot run cargo: {error}"))?;
