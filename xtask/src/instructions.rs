@@ -11,9 +11,9 @@ use crate::programs;
 /// The tests in `crates/node/tests/cluster/costs.rs`, with the budget for one request in thousands of instructions. All nodes together,
 /// without HTTP, sockets and disks.
 const BUDGETS: [(&str, u64); 3] = [
-    ("a_write_at_its_coordinator", 157),
-    ("a_write_that_is_forwarded", 198),
-    ("a_read", 42),
+    ("a_write_at_its_coordinator", 142),
+    ("a_write_that_is_forwarded", 177),
+    ("a_read", 40),
 ];
 
 /// Tests with `?explain=true`, each with the same test without.
