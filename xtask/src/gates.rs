@@ -103,7 +103,8 @@ pub(crate) const ALL: &[Gate] = &[
         .uses(&["iproute2", "openssl"])
         .needs(Need::Root)
         .guards(KUBERNETES),
-    beside("clients", 2),
+    // It tests both libraries at once, with several clusters each.
+    beside("clients", SLOTS),
     beside("package-smoke", 1)
         .uses(&["debootstrap", "iproute2"])
         .needs(Need::Root)
@@ -204,6 +205,7 @@ const FUZZED: &[&str] = &[
     ":!crates/backup",
     ":!crates/client",
     ":!crates/commands",
+    ":!crates/config",
     ":!crates/connect",
     ":!crates/node",
     ":!crates/workload",
@@ -215,7 +217,6 @@ const RELEASE: &[&str] = &[
     ".cargo",
     "Cargo.toml",
     "Cargo.lock",
-    "build.rs",
     "bin",
     "crates",
     TESTS_OF_CRATES,

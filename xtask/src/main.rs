@@ -22,6 +22,7 @@ mod s3;
 mod sim;
 mod tidy;
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -211,9 +212,26 @@ fn clippy() -> Result<(), String> {
 /// Runs the ignored tests, and restores a node with many keys.
 fn soak() -> Result<(), String> {
     cargo(&["test", "--workspace", "--tests", "--", "--ignored", "--skip", s3::TESTS])?;
-    let mut restore = Command::new("cargo");
-    restore.args(["test", "--workspace", "--test=cluster", "restoring_an_old_directory"]);
-    run(restore.env("ANNULUS_KEYS", "100000"))
+    cluster_tests(&["restoring_an_old_directory"], ("ANNULUS_KEYS", "100000".as_ref()))
+}
+
+/// Runs the tests of clusters that these arguments select. Fails if there are none, which cargo would call a success.
+fn cluster_tests(arguments: &[&str], (variable, value): (&str, &OsStr)) -> Result<(), String> {
+    let tests = || {
+        let mut command = Command::new("cargo");
+        command
+            .args(["test", "--workspace", "--test=cluster", "--"])
+            .args(arguments);
+        command
+    };
+    run(tests().env(variable, value))?;
+    let listed = tests().arg("--list").current_dir(root()).output();
+    let listed = listed.map_err(|error| format!("cannot run cargo: {error}"))?;
+    if String::from_utf8_lossy(&listed.stdout).contains(": test\n") {
+        Ok(())
+    } else {
+        Err(format!("{arguments:?} selects no test; it may have been renamed"))
+    }
 }
 
 /// Runs the smoke test of a script that starts nodes.

@@ -7,17 +7,7 @@ use std::process::Command;
 pub(crate) const TESTS: &str = "backup::s3::";
 
 pub(crate) fn smoke(root: &Path) -> Result<(), String> {
-    let mut test = Command::new("cargo");
-    test.args([
-        "test",
-        "--quiet",
-        "--workspace",
-        "--test=cluster",
-        "--",
-        "--ignored",
-        TESTS,
-    ]);
-    crate::run(test.env("ANNULUS_MINIO", minio(root)?).current_dir(root))
+    crate::cluster_tests(&["--ignored", TESTS], ("ANNULUS_MINIO", minio(root)?.as_os_str()))
 }
 
 /// The MinIO of this machine. If it has none, conda-forge's is installed into `target/minio`.
