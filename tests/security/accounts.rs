@@ -106,7 +106,7 @@ fn an_account_without_rights_may_only_find_the_nodes() {
             "PUT /v1/consumers/consumer" => consumer,
             "PUT /v1/links/link" => &link,
             "POST /v1/follow/secret" => "annulus-link-12\n\0\0\0\0\0\0\0\0\0",
-            "POST /v1/follow" => "annulus-link-12\n  0123456789abcdef0123456789abcdef\x02dr\x01",
+            "POST /v1/follow" => "annulus-link-12\n 0123456789abcdef0123456789abcdef\x02dr\x01",
             _ if line.starts_with('P') && !line.contains('?') => "{}",
             _ => "",
         };

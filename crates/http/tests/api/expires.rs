@@ -10,12 +10,10 @@ fn after(time: Duration) -> String {
     humantime::format_rfc3339_millis(SystemTime::now() + time).to_string()
 }
 
-fn ttl(server: &Server) -> Duration {
-    server.node.last().options.ttl.expect("it expires")
-}
-
-fn is_about_an_hour(ttl: Duration) -> bool {
-    (3590..=3600).contains(&ttl.as_secs())
+/// When the last request has told the node that its value expires.
+fn expires(server: &Server) -> String {
+    let millis = server.node.last().options.expires.expect("it expires");
+    humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + Duration::from_millis(millis)).to_string()
 }
 
 #[test]
@@ -23,19 +21,16 @@ fn value_expires_at_the_given_time() {
     test(async |server| {
         let hour = after(Duration::from_secs(3600));
         assert_eq!(server.put(&format!("{KEY}?expires={hour}"), b"x").await.status, 204);
-        assert!(is_about_an_hour(ttl(server)));
+        assert_eq!(expires(server), hour);
         let touch = server.ask(&format!("POST {KEY}?op=touch&expires={hour}"), b"").await;
         assert_eq!((touch.status, touch.header("annulus-expires")), (204, Some(&*hour)));
-        let exact = server.node.last().options.expires.expect("a time");
-        let exact = SystemTime::UNIX_EPOCH + Duration::from_millis(exact);
-        assert_eq!(humantime::format_rfc3339_millis(exact).to_string(), hour);
-        assert!(is_about_an_hour(ttl(server)));
+        assert_eq!(expires(server), hour);
         let line = format!(r#"{{"op":"put","bucket":"b","key":"k","text":"x","expires":"{hour}"}}"#);
         assert_eq!(
             server.ask("POST /v1/batch", line.as_bytes()).await.json()["status"],
             204
         );
-        assert!(is_about_an_hour(ttl(server)));
+        assert_eq!(expires(server), hour);
         let get = server
             .ask("POST /v1/batch", br#"{"op":"get","bucket":"b","key":"k"}"#)
             .await;
@@ -53,7 +48,7 @@ fn time_in_the_past_is_only_for_what_was_read() {
             assert_eq!(problem["parameter"], "expires");
         }
         let read = server.ask(&format!("PUT {put}\nannulus-context: token-0"), b"x").await;
-        assert_eq!((read.status, ttl(server)), (204, Duration::from_millis(1)));
+        assert_eq!((read.status, &*expires(server)), (204, past));
         let line = |more: &str| format!(r#"{{"op":"put","bucket":"b","key":"k","text":"x","expires":"{past}"{more}}}"#);
         let batch = [line(""), line(r#","context":"token-0""#)].join("\n");
         let results = server.ask("POST /v1/batch", batch.as_bytes()).await;
