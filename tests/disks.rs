@@ -104,9 +104,11 @@ fn a_node_restarts_on_a_full_disk_and_serves_reads_and_deletes() {
         }
         take_all(&disk);
         for start in 0..3 {
+            // The node may have looked while the disk was filling.
             eventually("the node sees that its disk is full", || {
-                cluster.metric(0, "annulus_disk_full") == 1.0
+                cluster.get(0, "/ready").text().contains("too few free inodes")
             });
+            assert_eq!(cluster.metric(0, "annulus_disk_full"), 1.0);
             let path = format!("/v1/kv/b/{start}");
             assert_eq!(cluster.get(0, &path).body, b"v");
             assert_eq!(cluster.request(0, "DELETE", &path, &[], b"").status, 204);
