@@ -3,11 +3,9 @@
 use std::num::NonZeroU64;
 
 use annulus_causality::{DecodeError, Reader, put_bytes};
-use annulus_coordinator::{
-    AccountLimits, AccountName, AccountSettings, May, Revocation, Right, Rights, Serial, TokenHash,
-};
+use annulus_coordinator::{AccountLimits, AccountSettings, May, Revocation, Right, Rights, Serial, TokenHash};
 
-use super::value::{Wire, fixed, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_enum, wire_struct};
 use crate::access::{AccessRecord, Account, AccountRecord, Edit};
 
 wire_enum!(AccessRecord {
@@ -41,35 +39,9 @@ wire_enum!(May {
     1 => Write,
 });
 
-impl Wire for NonZeroU64 {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.get().put(out);
-    }
+wire_as! { NonZeroU64 as u64, |number| number.get(), NonZeroU64::new }
 
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::new(reader.varint(what)?).ok_or_else(|| reader.malformed(what))
-    }
-}
-
-impl Wire for AccountName {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.as_str().as_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
-    }
-}
-
-impl Wire for TokenHash {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        fixed(reader, what).map(Self)
-    }
-}
+wire_as! { TokenHash as [u8; 32], |hash| hash.0, |bytes| Some(TokenHash(bytes)) }
 
 impl Wire for Serial {
     fn put(&self, out: &mut Vec<u8>) {
@@ -78,20 +50,5 @@ impl Wire for Serial {
 
     fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         Self::new(&reader.bytes(what)?).map_err(|_| reader.malformed(what))
-    }
-}
-
-impl AccessRecord {
-    /// Appends the encoded record to `out`. Disk and network use the same encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out);
-    }
-
-    /// Decodes a record.
-    ///
-    /// # Errors
-    /// If the bytes are not a valid record.
-    pub fn decode(reader: &mut Reader) -> Result<AccessRecord, DecodeError> {
-        AccessRecord::read(reader, "account or revocation")
     }
 }

@@ -4,7 +4,7 @@ use annulus_causality::{DecodeError, Reader};
 use annulus_membership::Witnessed;
 use annulus_ring::{PartitionId, Placement};
 
-use super::value::{Wire, fixed, wire_enum, wire_struct};
+use super::value::{Wire, wire_enum, wire_struct};
 use crate::catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
 
 wire_struct!(ClockRange { first, count, hash });
@@ -67,7 +67,7 @@ impl Wire for [u64; SUB_RANGES] {
     fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
         let mut hashes = [0; SUB_RANGES];
         for hash in &mut hashes {
-            *hash = fixed(reader, what).map(u64::from_le_bytes)?;
+            *hash = Wire::read(reader, what).map(u64::from_le_bytes)?;
         }
         Ok(hashes)
     }

@@ -1,11 +1,10 @@
 //! Encodings of the messages for change feeds and their consumers.
 
-use annulus_causality::{DecodeError, Reader, put_bytes};
 use annulus_coordinator::{
-    Asked, Consumer, ConsumerName, Follower, HeldKeys, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values,
+    Asked, Consumer, Follower, HeldKeys, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values,
 };
 
-use super::value::{Wire, wire_enum, wire_struct};
+use super::value::{wire_as, wire_enum, wire_struct};
 use crate::changes::{Pull, PullFrom, Pulled};
 use crate::message::ConsumerRecord;
 
@@ -88,16 +87,7 @@ wire_enum!(Removal {
     1 => Expired,
 });
 
-impl Wire for Part {
-    fn put(&self, out: &mut Vec<u8>) {
-        (self.number(), self.of()).put(out);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        let (number, of) = Wire::read(reader, what)?;
-        Part::new(number, of).ok_or_else(|| reader.malformed(what))
-    }
-}
+wire_as! { Part as (u32, u32), |part| (part.number(), part.of()), |(number, of)| Part::new(number, of) }
 
 wire_struct!(ConsumerRecord {
     name,
@@ -112,28 +102,3 @@ wire_struct!(Consumer {
     part,
     token
 });
-
-impl Wire for ConsumerName {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.as_str().as_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
-    }
-}
-
-impl ConsumerRecord {
-    /// Appends the encoded record to `out`. Disk and network use the same encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out);
-    }
-
-    /// Decodes a record.
-    ///
-    /// # Errors
-    /// If the bytes are not a valid record.
-    pub fn decode(reader: &mut Reader) -> Result<ConsumerRecord, DecodeError> {
-        ConsumerRecord::read(reader, "consumer")
-    }
-}

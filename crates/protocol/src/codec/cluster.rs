@@ -3,23 +3,15 @@
 use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader, put_bytes};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode};
 use annulus_membership::Gossip;
-use annulus_ring::{Bucket, Key, NodeId, Placement};
+use annulus_ring::{Key, NodeId, Placement};
 
-use super::value::{Wire, fixed, wire_by_itself, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_by_itself, wire_enum, wire_struct};
 use crate::message::{BucketRecord, Rank, Vouching};
 
 wire_by_itself!(Gossip);
 
-/// A hash, so it has a fixed length: a varint would make it longer.
-impl Wire for NodeId {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0.to_le_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        fixed(reader, what).map(u64::from_le_bytes).map(Self)
-    }
-}
+// A hash, so it has a fixed length: a varint would make it longer.
+wire_as! { NodeId as [u8; 8], |node| node.0.to_le_bytes(), |bytes| Some(NodeId(u64::from_le_bytes(bytes))) }
 
 /// Set in the number of a placement if its branch follows.
 const HAS_BRANCH: u8 = 0x80;
@@ -42,16 +34,6 @@ impl Wire for Placement {
                 .and_then(|declared| declared.with_branch(branch));
         }
         placement.ok_or_else(|| reader.malformed(what))
-    }
-}
-
-impl Wire for Bucket {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.as_str().as_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        reader.parse_string(what, |name| Self::parse(name).ok())
     }
 }
 

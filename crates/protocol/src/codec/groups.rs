@@ -5,19 +5,13 @@ use annulus_consensus::log::{Config, Entry, Envelope, Point, Snapshot, Step};
 use annulus_coordinator::{Action, Idempotency, Line, LineResult, ListRequest, Page, Transacted, Transaction};
 use annulus_ring::{Group, Placement};
 
-use super::value::{Wire, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_enum, wire_struct};
 use crate::groups::{Ask, Claim, GroupMessage, Leads, Orphan, Successor, Told, Wish};
 
-impl Wire for Group {
-    fn put(&self, out: &mut Vec<u8>) {
-        (self.placement, self.index).put(out);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        let (placement, index): (Placement, u8) = Wire::read(reader, what)?;
-        let group = placement.is_strong().then_some(Group { placement, index });
-        group.ok_or_else(|| reader.malformed(what))
-    }
+wire_as! {
+    Group as (Placement, u8),
+    |group| (group.placement, group.index),
+    |(placement, index)| placement.is_strong().then_some(Group { placement, index })
 }
 
 impl Wire for Config {
@@ -160,18 +154,3 @@ wire_enum!(LineResult {
     3 => Written { expires },
     4 => Counted(count),
 });
-
-impl Told {
-    /// Appends the encoding in which groups remember answers. Disk and network use the same encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.put(out);
-    }
-
-    /// Reads the encoding of [`Told::encode`].
-    ///
-    /// # Errors
-    /// If the bytes are malformed.
-    pub fn decode(reader: &mut Reader) -> Result<Told, DecodeError> {
-        Told::read(reader, "answer")
-    }
-}

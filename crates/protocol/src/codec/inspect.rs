@@ -6,7 +6,7 @@ use annulus_api::{HintsFor, PeerLag, Storage};
 use annulus_causality::{DecodeError, Reader, put_bytes};
 use annulus_coordinator::{CopiesReport, ImpairedCopy, Load, Micros, NodeReport, Step, Timeline};
 
-use super::value::{Wire, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_enum, wire_struct};
 use crate::inspect::{Finding, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 
 wire_enum!(Question { 0 => Key(at), 1 => Node, 2 => History, 3 => Sample { placement, from } });
@@ -82,15 +82,7 @@ wire_struct!(Step {
     depth
 });
 
-impl Wire for Micros {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        u32::read(reader, what).map(Micros)
-    }
-}
+wire_as! { Micros as u32, |micros| micros.0, |micros| Some(Micros(micros)) }
 
 impl Wire for Cow<'static, str> {
     fn put(&self, out: &mut Vec<u8>) {

@@ -2,15 +2,14 @@
 
 use annulus_causality::{
     Caution, DecodeError, Demand, Difference, Doubt, Export, Keep, MergeEffect, Origin, Reach, Reader, put_bytes,
-    put_varint,
 };
 use annulus_coordinator::{
-    Covers, Divergence, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing,
-    SourceCredentials, Verified,
+    Covers, Divergence, Link, LinkCounts, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing, SourceCredentials,
+    Verified,
 };
 use annulus_ring::Bucket;
 
-use super::value::{Wire, wire_by_itself, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_by_itself, wire_enum, wire_struct};
 use crate::links::{
     CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
     StandbyLink,
@@ -18,25 +17,7 @@ use crate::links::{
 
 wire_by_itself!(Divergence, Export, Pairing);
 
-impl Wire for Origin {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.0);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        reader.varint(what).map(Origin)
-    }
-}
-
-impl Wire for LinkName {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.as_str().as_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::parse(&reader.string(what)?).map_err(|_| reader.malformed(what))
-    }
-}
+wire_as! { Origin as u64, |origin| origin.0, |number| Some(Origin(number)) }
 
 wire_enum!(MergeEffect {
     0 => Known,

@@ -4,8 +4,9 @@ use std::num::NonZeroI64;
 
 use annulus_causality::{Change, Contents, DecodeError, Element, Field, Lineage, Reader, Replacement, put_bytes};
 use annulus_coordinator::{Condition, KeyRequest, NewValue, Operation, Options, Seen, Spread};
+use bytes::Bytes;
 
-use super::value::{Wire, fixed, wire_enum, wire_struct};
+use super::value::{Wire, wire_as, wire_by_itself, wire_enum, wire_struct};
 use crate::message::{RequestId, WriteIdentity};
 
 wire_struct!(RequestId {
@@ -70,25 +71,9 @@ wire_enum!(Contents {
     2 => Map(fields),
 });
 
-impl Wire for Lineage {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.encode(out);
-    }
+wire_by_itself!(Lineage);
 
-    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
-        Lineage::decode(reader)
-    }
-}
-
-impl Wire for Element {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.as_bytes().put(out);
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::parse(reader.bytes(what)?).ok_or_else(|| reader.malformed(what))
-    }
-}
+wire_as! { Element as Bytes, |element| element.as_bytes().clone(), Element::parse }
 
 impl Wire for Field {
     fn put(&self, out: &mut Vec<u8>) {
@@ -100,16 +85,8 @@ impl Wire for Field {
     }
 }
 
-/// The amount added to a counter. It has a fixed length, because a varint would make negative numbers longer.
-impl Wire for NonZeroI64 {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.get().to_le_bytes());
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        Self::new(i64::from_le_bytes(fixed(reader, what)?)).ok_or_else(|| reader.malformed(what))
-    }
-}
+// The amount added to a counter. It has a fixed length, because a varint would make negative numbers longer.
+wire_as! { NonZeroI64 as [u8; 8], |by| by.get().to_le_bytes(), |bytes| NonZeroI64::new(i64::from_le_bytes(bytes)) }
 
 wire_struct!(NewValue {
     value,

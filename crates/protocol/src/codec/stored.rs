@@ -1,11 +1,13 @@
-//! How links and declarations are stored. The first byte tells a whole record from the shorter one of an earlier data format.
+//! How records are stored. The first byte of a link or a declaration tells a whole record from the shorter one of an earlier data format.
 
 use annulus_causality::{DecodeError, Reader};
 use annulus_coordinator::Link;
 
 use super::value::Wire;
+use crate::access::AccessRecord;
+use crate::groups::Told;
 use crate::links::{ClusterProgress, LinkProgress, LinkRecord};
-use crate::message::BucketRecord;
+use crate::message::{BucketRecord, ConsumerRecord};
 
 /// The first byte of a stored link or of its progress. All fields follow, as in a message.
 const WHOLE: u8 = 11;
@@ -13,12 +15,13 @@ const WHOLE: u8 = 11;
 /// The first byte of a record that lacks the last fields. Data formats 5 and 6 have these.
 const SHORT: u8 = 10;
 
+/// Stores records as messages encode them, after a first byte if they have one.
 macro_rules! stored {
-    ($($name:ty $(: $read_short:ident)?),+) => { $(
+    ($($name:ty $(: $first:expr $(=> $read_short:ident)?)?),+ $(,)?) => { $(
         impl $name {
             /// Appends the encoding for the disk.
             pub fn encode(&self, out: &mut Vec<u8>) {
-                out.push(WHOLE);
+                $( out.push($first); )?
                 self.put(out);
             }
 
@@ -27,17 +30,19 @@ macro_rules! stored {
             /// # Errors
             /// If the bytes are not a valid record.
             pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-                match reader.u8("link")? {
-                    WHOLE => Self::read(reader, "link"),
-                    $( SHORT => $read_short(reader), )?
-                    _ => Err(reader.malformed("form of a link")),
-                }
+                $( match reader.u8("link")? {
+                    first if first == $first => {}
+                    $( SHORT => return $read_short(reader), )?
+                    _ => return Err(reader.malformed("form of a link")),
+                } )?
+                Self::read(reader, stringify!($name))
             }
         }
     )+ };
 }
 
-stored!(LinkRecord: short_record, LinkProgress: short_progress, ClusterProgress);
+stored!(AccessRecord, ConsumerRecord, Told);
+stored!(LinkRecord: WHOLE => short_record, LinkProgress: WHOLE => short_progress, ClusterProgress: WHOLE);
 
 /// Reads the fields of a struct that are listed before the `;`. The others get their default values.
 macro_rules! read_first {

@@ -8,6 +8,8 @@ use annulus_causality::{
     Abridged, CausalContext, DecodeError, Dot, Instant, Object, Reader, Timestamp, Version, put_bytes, put_u8,
     put_varint,
 };
+use annulus_coordinator::{AccountName, ConsumerName, LinkName};
+use annulus_ring::Bucket;
 use bytes::Bytes;
 
 use crate::message::Refusal;
@@ -114,6 +116,44 @@ pub(crate) use wire_by_itself;
 
 wire_by_itself!(Abridged, CausalContext, Dot, Object, Timestamp, Version);
 
+/// Implements [`Wire`] for a type that is encoded as another one, from the conversions there and back. The way back may fail.
+macro_rules! wire_as {
+    ($name:ty as $other:ty, $there:expr, $back:expr) => {
+        impl $crate::codec::value::Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                let there: fn(&Self) -> $other = $there;
+                $crate::codec::value::Wire::put(&there(self), out);
+            }
+
+            fn read(
+                reader: &mut annulus_causality::Reader,
+                what: &'static str,
+            ) -> Result<Self, annulus_causality::DecodeError> {
+                let back: fn($other) -> Option<Self> = $back;
+                back($crate::codec::value::Wire::read(reader, what)?).ok_or_else(|| reader.malformed(what))
+            }
+        }
+    };
+}
+pub(crate) use wire_as;
+
+/// Implements [`Wire`] for names, which are text that their `parse` checks.
+macro_rules! wire_name {
+    ($($name:ty),+) => { $(
+        impl Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                put_bytes(out, self.as_str().as_bytes());
+            }
+
+            fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+                reader.parse_string(what, |name| Self::parse(name).ok())
+            }
+        }
+    )+ };
+}
+
+wire_name!(AccountName, Bucket, ConsumerName, LinkName);
+
 /// Encodes integers as varints. Decoding rejects numbers that are too large for the type.
 macro_rules! wire_varint {
     ($($name:ty),+) => { $(
@@ -141,48 +181,26 @@ impl Wire for u8 {
     }
 }
 
-/// Reads `N` bytes that have no length prefix.
-pub(crate) fn fixed<const N: usize>(reader: &mut Reader, what: &'static str) -> Result<[u8; N], DecodeError> {
-    let mut bytes = [0; N];
-    bytes.copy_from_slice(&reader.take(N, what)?);
-    Ok(bytes)
-}
-
-/// A hash, so it has a fixed length: a varint would make it longer.
-impl Wire for u128 {
+/// Bytes without a length prefix.
+impl<const N: usize> Wire for [u8; N] {
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_le_bytes());
+        out.extend_from_slice(self);
     }
 
     fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        fixed(reader, what).map(Self::from_le_bytes)
+        let mut bytes = [0; N];
+        bytes.copy_from_slice(&reader.take(N, what)?);
+        Ok(bytes)
     }
 }
 
-/// The value of a counter. It has a fixed length, because a varint would make negative numbers longer.
-impl Wire for i128 {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_le_bytes());
-    }
+// A hash, so it has a fixed length: a varint would make it longer.
+wire_as! { u128 as [u8; 16], |hash| hash.to_le_bytes(), |bytes| Some(u128::from_le_bytes(bytes)) }
 
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        fixed(reader, what).map(Self::from_le_bytes)
-    }
-}
+// The value of a counter. It has a fixed length, because a varint would make negative numbers longer.
+wire_as! { i128 as u128, |count| count.cast_unsigned(), |bits| Some(bits.cast_signed()) }
 
-impl Wire for bool {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_u8(out, u8::from(*self));
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        match reader.u8(what)? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(reader.malformed(what)),
-        }
-    }
-}
+wire_as! { bool as u8, |flag| u8::from(*flag), |byte| (byte <= 1).then_some(byte == 1) }
 
 impl Wire for () {
     fn put(&self, _: &mut Vec<u8>) {}
@@ -212,31 +230,13 @@ impl Wire for String {
     }
 }
 
-/// Nanoseconds, as a varint.
-impl Wire for Instant {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.nanos());
-    }
+// Nanoseconds, as a varint.
+wire_as! { Instant as u64, |at| at.nanos(), |nanos| Some(Instant::from_nanos(nanos)) }
 
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        reader.varint(what).map(Self::from_nanos)
-    }
-}
-
-/// Whole seconds, then the remaining nanoseconds.
-impl Wire for Duration {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.as_secs());
-        put_varint(out, u64::from(self.subsec_nanos()));
-    }
-
-    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
-        let seconds = reader.varint(what)?;
-        match u32::read(reader, what)? {
-            nanos @ 0..1_000_000_000 => Ok(Self::new(seconds, nanos)),
-            _ => Err(reader.malformed(what)),
-        }
-    }
+wire_as! {
+    Duration as (u64, u32),
+    |duration| (duration.as_secs(), duration.subsec_nanos()),
+    |(seconds, nanos)| (nanos < 1_000_000_000).then(|| Duration::new(seconds, nanos))
 }
 
 impl<T: Wire> Wire for Box<T> {
