@@ -180,7 +180,7 @@ def test_large_value_is_not_cached_and_leaves_no_old_one(cache: AnnulusCache, ca
     cache.set("a", large)
     assert cache.set_many({"b": large, "c": "new"}) == ["b"]
     assert not cache.add("d", large) and cache.get_or_set("d", large) == large
-    assert cache.get_many("abcd") == {"c": "new"}
+    assert cache.get_many(list("abcd")) == {"c": "new"}
     assert "is not cached" in caplog.text
 
 
@@ -210,7 +210,7 @@ def test_lost_answer_fails_no_write(
         assert cache.add("n", 0)
         to_lose += ["PUT"]
         assert cache.incr("n") == cache.get("n") == 1
-    assert cache.get_many("ab") == {"b": 2} and not to_lose
+    assert cache.get_many(list("ab")) == {"b": 2} and not to_lose
 
 
 def test_wrong_bucket_is_refused_until_it_is_repaired(cluster: LocalCluster, client: Client) -> None:
