@@ -46,7 +46,7 @@ const MAY_USE: [(&str, &[&str]); 25] = [
         &["api", "causality", "ring", "coordinator", "metrics", "security", "time"],
     ),
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
-    ("client", &["api", "pem", "time"]),
+    ("client", &["api", "pem"]),
     ("config", &["commands", "http", "node", "ring", "security"]),
     ("connect", &["client", "time"]),
     (
