@@ -381,9 +381,9 @@ impl Fake {
                 condition,
             } => {
                 if let (Some(Condition::Match(_)), Some(rival)) = (&condition, self.rival.take()) {
-                    self.write(address.clone(), Some(rival), None, (None, None))?;
+                    self.write(address.clone(), Some(rival), None, (None, Default::default()))?;
                 }
-                self.write(address, value, token, (condition, request.options.ttl))
+                self.write(address, value, token, (condition, request.options))
             }
             // Tests of operations only look at the recorded request.
             Operation::Change { .. } => Ok(Answer::Written(Written {
@@ -394,7 +394,10 @@ impl Fake {
                 unconfirmed: 0,
                 count: (address.0 == "counted").then_some(Count {
                     value: i128::MIN,
-                    expires: request.options.ttl.map(|_| 1_800_000_000_000),
+                    expires: request
+                        .options
+                        .expires
+                        .or(request.options.ttl.map(|_| 1_800_000_000_000)),
                 }),
                 revision: None,
                 seen: None,
@@ -409,7 +412,7 @@ impl Fake {
         address: Address,
         value: Option<NewValue>,
         token: Option<String>,
-        (condition, ttl): (Option<Condition>, Option<Duration>),
+        (condition, options): (Option<Condition>, annulus_coordinator::Options),
     ) -> Reply {
         let fallbacks = u8::from(address.0 == "thin");
         let mut values = self.values.borrow_mut();
@@ -442,7 +445,9 @@ impl Fake {
             millis: 1_700_000_000_000 + self.writes.get(),
             logical: 0,
         };
-        let expires = ttl.map(|ttl| modified.millis + ttl.as_millis() as u64);
+        let expires = options
+            .expires
+            .or(options.ttl.map(|ttl| modified.millis + ttl.as_millis() as u64));
         versions.extend(value.map(|new| Version::new(new.value, new.content_type, new.meta, modified, expires)));
         if was_there || !versions.is_empty() {
             self.changes.record(&address, versions, None);
