@@ -78,7 +78,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Judges a history that has all writes to its tags. Each tag begins without keys. See [`CHECKS_ORDER`].
+/// Judges a history that has all writes to its tags. Each tag begins without keys.
 pub fn judge(attempts: &[Attempt], rules: &Rules) -> Vec<Violation> {
     let mut tags: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
     for attempt in attempts.iter().filter(|attempt| attempt.outcome != Outcome::None) {
