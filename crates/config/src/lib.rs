@@ -1,4 +1,5 @@
 //! The configuration of a node. Options come from flags, the environment, a file and defaults, and are checked together.
+#![allow(rustdoc::bare_urls, reason = "the comments of options are their help")]
 
 mod instance;
 mod layers;
