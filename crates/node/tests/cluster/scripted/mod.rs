@@ -1,6 +1,6 @@
 //! Runs the scripts in `tests/scripts` and compares what the nodes do with the output in each script.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p annulus-node scripted` writes the current output into the scripts. Check the diff before
+//! `UPDATE_GOLDEN=1 cargo test --workspace --test cluster scripted` writes the current output into the scripts. Check the diff before
 //! you commit it.
 
 mod command;
@@ -18,7 +18,7 @@ use runner::Runner;
 use script::Script;
 
 fn scripts() -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts"))
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
 }
 
 fn run(name: &str) {
