@@ -11,9 +11,9 @@ use crate::programs;
 /// The tests in `crates/node/tests/cluster/costs.rs`, with the budget for one request in thousands of instructions. All nodes together,
 /// without HTTP, sockets and disks.
 const BUDGETS: [(&str, u64); 3] = [
-    ("a_write_at_its_coordinator", 142),
-    ("a_write_that_is_forwarded", 177),
-    ("a_read", 40),
+    ("a_write_at_its_coordinator", 138),
+    ("a_write_that_is_forwarded", 172),
+    ("a_read", 36),
 ];
 
 /// Tests with `?explain=true`, each with the same test without.
@@ -116,7 +116,10 @@ fn count(program: &Path, test: &str) -> Result<u64, String> {
         .args([
             "--tool=callgrind",
             "--callgrind-out-file=/dev/null",
-            "--toggle-collect=cluster::costs::measured*",
+            // Only the nodes count. The test around them is not optimised.
+            "--toggle-collect=<annulus_node::node::Node>::step",
+            "--toggle-collect=<annulus_node::node::Node>::finish",
+            "--zero-before=cluster::costs::measured",
         ])
         .arg(program)
         .args(["--exact", &format!("costs::{test}")])
