@@ -98,14 +98,15 @@ pub(crate) const ALL: &[Gate] = &[
         .uses(&["valgrind"])
         .needs(Need::Valgrind),
     Gate::new("sim-smoke", Turn::Background),
-    // It runs five clusters and a control plane. It also shares `target/package` with `package-smoke`.
+    // It runs five clusters and a control plane.
     beside("kubernetes-smoke", SLOTS)
         .uses(&["iproute2", "openssl"])
         .needs(Need::Root)
         .guards(KUBERNETES),
     // It tests both libraries at once, with several clusters each.
     beside("clients", SLOTS),
-    beside("package-smoke", 1)
+    // It installs whole systems. The nodes of other gates would wait for the disk, and suspect each other.
+    beside("package-smoke", SLOTS)
         .uses(&["debootstrap", "iproute2"])
         .needs(Need::Root)
         .guards(PACKAGE),
