@@ -21,7 +21,7 @@ use annulus_membership::ClusterId;
 use annulus_node::Settings;
 use annulus_ring::NodeName;
 use annulus_security::{Port, Security};
-use annulus_storage::directory::DirectoryError;
+use annulus_storage::directory::{DirectoryError, Provenance};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::{DataDirectory, Engine};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
@@ -116,6 +116,9 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
         let peer = listen("--peer", &config.peer).await?;
         directory.raise_format()?;
         directory.clear_migration()?;
+        if config.moved == Some(true) {
+            directory.accept_move()?;
+        }
         Server::new(config, engine, directory, &http, peer)?
             .run(http, signals, on_ready)
             .await
@@ -429,11 +432,32 @@ impl<'a> Server<'a> {
         directory.cluster().and_then(|cluster| ClusterId::parse(cluster).ok())
     }
 
+    /// Whether the engine that is about to be opened is the one that this node has last run with.
+    fn provenance(&self) -> Result<Provenance, DirectoryError> {
+        let mut directory = self.directory.borrow_mut();
+        if directory.engines()?.is_empty() {
+            directory.expect_new_engine()?;
+        }
+        let provenance = directory.provenance()?;
+        if provenance == Provenance::Copy && !self.settings.is_restored {
+            tracing::warn!(
+                node = %self.config.name,
+                "{} is a copy, and may be old, so the node starts as with --restored. A directory that was only moved, after a clean stop, \
+                 needs --moved at its first start. Strong buckets that no other node can refill stay closed until `annulus ring recover`.",
+                directory.path().display()
+            );
+        }
+        Ok(provenance)
+    }
+
     async fn open_and_run(&self, stopping: watch::Receiver<bool>) -> Result<Ended, OpenFailure> {
         // If the file system is not mounted, a new engine here would accept writes that disappear when the mount returns.
         self.directory.borrow().place().check()?;
+        let provenance = self.provenance()?;
         let incarnation = Incarnation {
             settings: Settings {
+                is_restored: self.settings.is_restored || provenance == Provenance::Copy,
+                is_original: provenance == Provenance::Original,
                 cluster: self.bound_cluster(),
                 ..self.settings.clone()
             },
@@ -461,7 +485,13 @@ impl<'a> Server<'a> {
             EngineKind::Memory => Box::new(self.memory.clone()),
             engine => engine.open(&path, sizes)?,
         };
-        incarnation.run(engine, raised(stopping)).await
+        let ended = incarnation.run(engine, raised(stopping)).await?;
+        if matches!(ended, Ended::Stopped)
+            && let Err(error) = self.directory.borrow().note_stopped()
+        {
+            tracing::warn!(node = %self.config.name, "{error}; a copy of the data directory cannot be started with --moved");
+        }
+        Ok(ended)
     }
 }
 

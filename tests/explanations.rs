@@ -35,7 +35,7 @@ fn a_key_and_the_cluster_are_explained_while_an_owner_is_down() {
         let attention = cluster.get(first, "/v1/overview").json()["attention"][0].clone();
         attention["kind"] == "node-down" && attention["nodes"][0] == name.as_str()
     });
-    assert_eq!(cluster.put(first, "/v1/kv/b/k?w=3", b"hello").status, 204);
+    assert_eq!(cluster.put(first, "/v1/kv/b/k?w=3&sloppy=true", b"hello").status, 204);
     let explanation = cluster.get(first, "/v1/explain/b/k").json();
     let states = explanation["owners"]
         .as_array()

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, Cluster, eventually, run};
+use crate::support::{BINARY, Cluster, eventually, forget_home, run};
 
 /// Creates files of different sizes, the same in every run.
 fn grow(root: &Path, files: usize) {
@@ -38,6 +38,7 @@ fn an_import_survives_the_loss_of_two_of_five_nodes() {
     let mut cluster = Cluster::start(5);
     let (source, target) = (cluster.path().join("source"), cluster.path().join("target"));
     grow(&source, 280);
+    assert!(cluster.put(0, "/v1/buckets/tree", br#"{"sloppy":true}"#).status < 300);
     let mut import = Command::new(BINARY)
         .args([
             "import",
@@ -74,8 +75,9 @@ fn an_import_survives_the_loss_of_two_of_five_nodes() {
 }
 
 #[test]
-fn an_export_from_a_single_stale_node_warns() {
+fn an_export_of_a_sloppy_bucket_from_a_single_stale_node_warns() {
     let mut cluster = Cluster::start(3);
+    assert!(cluster.put(0, "/v1/buckets/b", br#"{"sloppy":true}"#).status < 300);
     assert_eq!(cluster.put(0, "/v1/kv/b/old?w=all", b"v").status, 204);
     cluster.kill(0);
     assert_eq!(cluster.put(1, "/v1/kv/b/new", b"v").status, 204);
@@ -414,6 +416,7 @@ fn a_backup_that_needs_missing_nodes_names_them() {
     cluster.put(0, "/v1/kv/b/k", b"v");
     cluster.kill(0);
     cluster.kill(2);
+    forget_home(Path::new(&cluster.flag(2, "--data-dir")));
     cluster.restart(2);
     let file = cluster.path().join("archive");
     let started = Instant::now();

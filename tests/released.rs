@@ -209,7 +209,12 @@ fn check_data(cluster: &Cluster, expected: &Value) {
             for (path, document) in members(documents) {
                 check_members(path, &cluster.get(node, path).json(), document);
             }
-            assert_eq!(cluster.get(node, "/v1/buckets").json(), expected["buckets"]);
+            let mut buckets = expected["buckets"].clone();
+            // Undeclared buckets have the present defaults.
+            let all = buckets["buckets"].as_array_mut().unwrap().iter_mut();
+            all.filter(|bucket| bucket["declared"] == false)
+                .for_each(|bucket| bucket["sloppy"] = false.into());
+            assert_eq!(cluster.get(node, "/v1/buckets").json(), buckets);
             assert_eq!(cluster.put(node, "/v1/kv/copy/new", b"to a standby").status, 409);
         }
         for link in ["/v1/links/dr", "/v1/links/shop"] {

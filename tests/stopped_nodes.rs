@@ -53,7 +53,12 @@ fn deletes_and_hints_count_as_in_a_running_cluster() {
         assert!(cluster.request(0, "DELETE", &path(&key), &[], b"").status < 300);
     }
     for key in names("new") {
-        assert_eq!(cluster.put(0, &format!("{}?w=all", path(&key)), b"v").status, 204);
+        assert_eq!(
+            cluster
+                .put(0, &format!("{}?w=all&sloppy=true", path(&key)), b"v")
+                .status,
+            204
+        );
     }
     stop_all(&mut cluster, 0..3);
     let all: Vec<PathBuf> = (0..4).map(|node| directory(&cluster, node)).collect();

@@ -62,13 +62,19 @@ fn delete(number: usize) -> String {
     format!(r#"{{"op":"delete","bucket":"b","key":"k{number}"}}"#)
 }
 
+/// Copies a data directory so that its node cannot notice.
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
+    copy_files(from, to);
+    crate::support::forget_home(to);
+}
+
+pub(crate) fn copy_files(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
-            copy_directory(&entry.path(), &to);
+            copy_files(&entry.path(), &to);
         } else {
             fs::copy(entry.path(), to).unwrap();
         }
@@ -208,7 +214,7 @@ fn restored_nodes_lose_no_write_to_a_node_that_has_closed_their_later_incarnatio
     // A node that starts alone takes an incarnation far ahead of its clock.
     cluster.launch(0);
     eventually("a write", || {
-        let written = cluster.try_request(0, "PUT", "/v1/kv/alone/k?w=1", &[], b"");
+        let written = cluster.try_request(0, "PUT", "/v1/kv/alone/k?w=1&sloppy=true", &[], b"");
         written.is_ok_and(|written| written.status == 204)
     });
     (1..3).for_each(|node| cluster.restart(node));
@@ -227,7 +233,7 @@ fn restored_nodes_lose_no_write_to_a_node_that_has_closed_their_later_incarnatio
         cluster.launch(node);
     }
     (0..2).for_each(|node| cluster.await_ready(node));
-    operate(&cluster, &all, &put);
+    operate(&cluster, &all, &|key| put(key).replace('}', r#","sloppy":true}"#));
     cluster.restart(2);
     eventually("all nodes to have the writes", || {
         (0..3).all(|node| {

@@ -286,7 +286,11 @@ impl Driver<'_> {
     fn on_report(&mut self, report: Option<Report>) -> Input {
         match report {
             Some(Report::Synced(batch)) => {
-                self.synced = batch;
+                if std::mem::replace(&mut self.synced, batch) == 0
+                    && let Err(error) = self.directory.borrow_mut().note_running()
+                {
+                    tracing::warn!("{error}; the next start may take the data directory for a copy");
+                }
                 Input::Synced { batch }
             }
             Some(Report::Failed(reason)) => Input::StorageFailed { reason },

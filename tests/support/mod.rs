@@ -4,4 +4,4 @@ mod http;
 mod process;
 
 pub(crate) use http::{Connection, Response};
-pub(crate) use process::{BINARY, Cluster, eventually, free_ports, run};
+pub(crate) use process::{BINARY, Cluster, eventually, forget_home, free_ports, run};

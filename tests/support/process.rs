@@ -411,3 +411,10 @@ pub(crate) fn run(arguments: &[&str]) -> std::process::Output {
         .output()
         .unwrap()
 }
+
+/// Makes a data directory look like one on a file system that cannot tell a copy from its original.
+pub(crate) fn forget_home(directory: &Path) {
+    let identity = fs::read_to_string(directory.join("identity")).unwrap();
+    let others = identity.split_inclusive('\n').filter(|line| !line.starts_with("home "));
+    fs::write(directory.join("identity"), others.collect::<String>()).unwrap();
+}

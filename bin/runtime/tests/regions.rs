@@ -148,6 +148,7 @@ fn write(hint_for: Option<NodeId>) -> Message {
         hint_for,
         delta: Arc::new(delta),
         abridged: None,
+        inquiry: None,
     })
 }
 

@@ -91,7 +91,7 @@ impl Migrate {
             return Err(MigrateError::ToMemory);
         }
         become_owner(&self.data_dir)?;
-        let directory = DataDirectory::open_existing(&self.data_dir)?;
+        let mut directory = DataDirectory::open_existing(&self.data_dir)?;
         let engines = directory.engines()?;
         if engines.len() < 2 {
             directory.clear_migration()?;
@@ -120,6 +120,7 @@ impl Migrate {
                 HumanBytes(copied.bytes)
             );
         }
+        directory.expect_new_engine()?;
         directory.finish_migration(from, to.as_str())?;
         Ok(format!(
             "{path} now has the engine {to}. The files of the engine {from} were deleted. Start the node without --engine, or with \

@@ -85,6 +85,9 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
     parse_file(&place, &text)
 }
 
+/// The options that are `true` or `false`.
+const SWITCHES: [&str; 3] = ["restored", "moved", "insecure"];
+
 /// Parses a configuration file. `data-dir` and `data_dir` are the same key.
 fn parse_file(place: &str, text: &str) -> Result<Options, ConfigError> {
     let table: toml::Table = text
@@ -102,7 +105,7 @@ fn parse_file(place: &str, text: &str) -> Result<Options, ConfigError> {
         if seen.contains(&option) {
             return Err(refuse("the option is set twice, with \"-\" and with \"_\""));
         }
-        let value = if option == "restored" {
+        let value = if SWITCHES.contains(&option.as_str()) {
             let switch = value.as_bool().map(|is_on| is_on.to_string());
             switch
                 .or_else(|| as_written(&value))
@@ -267,7 +270,7 @@ mod tests {
                 "allow-origins" => "https://shop.example",
                 "bootstrap-expect" | "http-threads" => "3",
                 "engine" => "fjall",
-                "restored" => "true",
+                "restored" | "moved" | "insecure" => "true",
                 "otlp-endpoint" => "http://localhost:4318",
                 _ => value.as_deref().unwrap_or("n1"),
             };

@@ -136,6 +136,9 @@ options! {
         /// The data directory was restored from a backup: wait for the other members before serving; use it for one start only
         #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
         restored: bool,
+        /// The data directory was copied here after a clean stop, and the original has not been used since; use it for one start only
+        #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        moved: bool,
         /// File with this node's key, certificate and authority, or a directory with tls.key, tls.crt and ca.crt; both ports then need TLS, and clients need credentials
         #[arg(value_name = "FILE")]
         certificate: PathBuf,
@@ -333,6 +336,12 @@ impl Config {
         let refuse = |option: &str, detail: &str| Err(ConfigError::new(option, detail));
         if self.data_dir.as_os_str().is_empty() {
             return refuse("data-dir", "is empty");
+        }
+        if self.moved == Some(true) && self.restored == Some(true) {
+            return refuse(
+                "moved",
+                "says that the data directory is complete, and --restored that it is old; use one of them",
+            );
         }
         if self.http == self.peer && self.http.port() != 0 {
             return refuse(

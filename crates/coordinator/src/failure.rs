@@ -171,6 +171,18 @@ pub enum Failure {
         /// See [`Found::region`](crate::Found::region).
         region: Option<String>,
     },
+    /// `409`: the write was stored, but some owner had another one that its coordinator had not seen. Without a condition, the client never
+    /// gets this: its node writes again with the token.
+    #[error(
+        "another write to this key came at the same time, so the condition may not have held; this write may stay as a sibling; read the key \
+         again"
+    )]
+    Contended {
+        /// A context that covers both writes.
+        token: String,
+        /// The latest timestamp among their versions.
+        latest: Timestamp,
+    },
     /// `412`: the condition in a line of a transaction does not hold. Nothing was written.
     #[error("the condition in line {line} does not hold")]
     LineFailed {
@@ -300,6 +312,7 @@ impl Failure {
             | Failure::RegionUnreachable { outcome, .. }
             | Failure::NoLeader { outcome, .. }
             | Failure::TimedOut { outcome, .. } => *outcome,
+            Failure::Contended { .. } => Outcome::Unknown,
             _ => Outcome::None,
         }
     }

@@ -185,6 +185,8 @@ pub enum Condition {
     Exists,
     /// The key has no value (`If-None-Match: *`).
     Absent,
+    /// The key's entity tag is this one, and the write only changes the expiry of its value. Such writes do not compete with each other.
+    Touched(u128),
 }
 
 /// The value of a PUT.
@@ -234,6 +236,29 @@ impl Operation {
     /// Whether the operation can change the key.
     pub fn writes(&self) -> bool {
         !matches!(self, Operation::Get)
+    }
+
+    /// Whether the operation takes place only if the key is as its client expects.
+    pub fn is_conditional(&self) -> bool {
+        match self {
+            Operation::Write { condition, .. } => condition.is_some(),
+            Operation::Change { change, .. } => matches!(change, Change::Replace(_)),
+            Operation::Get | Operation::Merge { .. } => false,
+        }
+    }
+
+    /// Whether it has both an entity tag and a context. If it loses a race, it becomes a sibling like any write with that context.
+    pub fn is_guarded(&self) -> bool {
+        match self {
+            Operation::Write { token, condition, .. } => {
+                token.is_some() && matches!(condition, Some(Condition::Match(_)))
+            }
+            Operation::Change {
+                change: Change::Replace(replacement),
+                token,
+            } => token.is_some() && replacement.etag.is_some(),
+            _ => false,
+        }
     }
 
     /// Why this operation cannot be applied to keys with this policy. `None` if it can.

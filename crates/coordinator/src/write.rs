@@ -180,7 +180,7 @@ impl WriteRound {
         self.quorum.answer(from);
     }
 
-    /// A node has refused the write or cannot be reached. If the write is sloppy, the next fallback replaces the node.
+    /// A node has refused the write or cannot be reached. The next fallback gets a hint instead.
     /// If there is none, the coordinator stores a hint, unless it is an owner.
     pub fn on_failure(&mut self, from: NodeId, steps: &mut Vec<WriteStep>) {
         self.fallbacks.retain(|&spare| spare != from);
@@ -243,14 +243,11 @@ impl WriteRound {
         if self.is_remote(owner) && !planted(Mutant::CrossRegionHints) {
             return;
         }
-        let fallback = match self.mode {
-            Mode::Sloppy => self.fallbacks.pop(),
-            Mode::Strict if planted(Mutant::StrictCountsFallbacks) => self.fallbacks.pop(),
-            Mode::Strict => None,
-        };
-        match fallback {
+        match self.fallbacks.pop() {
             Some(fallback) => {
-                self.quorum.ask(owner, fallback);
+                if self.mode == Mode::Sloppy || planted(Mutant::StrictCountsFallbacks) {
+                    self.quorum.ask(owner, fallback);
+                }
                 steps.push(if fallback == self.me {
                     WriteStep::KeepHint { owner }
                 } else {

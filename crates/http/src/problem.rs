@@ -71,6 +71,7 @@ kinds! {
     LIMIT_REACHED = "limit-reached", CONFLICT, "A limit has been reached";
     UNRESOLVED_SIBLINGS = "unresolved-siblings", CONFLICT, "The key has several values";
     TOO_MANY_SIBLINGS = "too-many-siblings", CONFLICT, "The key has too many siblings";
+    CONTENDED = "contended", CONFLICT, "Another write came at the same time";
     CONDITION_FAILED = "condition-failed", PRECONDITION_FAILED, "The condition does not hold";
     IDEMPOTENCY_KEY_REUSED = "idempotency-key-reused", UNPROCESSABLE_ENTITY, "The Idempotency-Key belongs to another request";
     EARLIER_LINE_FAILED = "earlier-line-failed", FAILED_DEPENDENCY, "An earlier line of the batch has failed";
@@ -166,7 +167,11 @@ impl Problem {
 
     /// Whether the node had too much to do. A refusal because of an account's limits is none.
     pub(crate) fn is_overload(&self) -> bool {
-        self.kind.slug == OVERLOADED.slug
+        self.is(OVERLOADED)
+    }
+
+    pub(crate) fn is(&self, kind: Kind) -> bool {
+        self.kind.slug == kind.slug
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -322,6 +327,7 @@ impl From<Failure> for Problem {
             Failure::WrongOperation { bucket, .. } => WRONG_OPERATION.because(detail).fact("bucket", bucket),
             Failure::LimitReached { .. } => LIMIT_REACHED.because(detail),
             Failure::ConditionFailed { etag, region } => condition_failed(etag).in_region(region.as_deref()),
+            Failure::Contended { .. } => CONTENDED.because(detail).outcome(Outcome::Unknown),
             Failure::LineFailed { line, revision } => condition_failed(revision.map(u128::from)).in_line(line),
             Failure::IdempotencyKeyReused => IDEMPOTENCY_KEY_REUSED.because(detail).outcome(Outcome::None),
             Failure::StrongFollower { bucket } => STRONG_FOLLOWER.because(detail).fact("bucket", bucket),

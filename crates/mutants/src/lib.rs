@@ -279,6 +279,16 @@ mutants! {
     FallbackOnSameMachine,
     /// A node does not check its quiet peers after an alarm.
     AlarmIgnored,
+    /// Buckets that do not say otherwise are sloppy.
+    SloppyByDefault,
+    /// A node trusts its data directory after a restart, although it had not caught up before.
+    DoubtForgottenByRestart,
+    /// A write without a context succeeds although an owner has a version that it has not replaced.
+    MissedVersionStays,
+    /// A conditional write succeeds although an owner had another write first.
+    SecondWinner,
+    /// A listing asks one owner of each partition.
+    ListingAsksOne,
 }
 
 impl Mutant {

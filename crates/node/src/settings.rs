@@ -33,8 +33,10 @@ pub struct Settings {
     /// The cluster that the data directory belongs to. A node that has lost its own records rejoins it instead of forming a new
     /// one.
     pub cluster: Option<ClusterId>,
-    /// Whether the operator says that the data directory is an old copy.
+    /// Whether the data directory is a copy, which may be old. The operator says so, or the directory shows it.
     pub is_restored: bool,
+    /// Whether the data directory has proved to be the one that this node last used.
+    pub is_original: bool,
 
     /// The node's region.
     pub region: String,
@@ -113,6 +115,7 @@ impl Settings {
             bootstrap_expect: None,
             cluster: None,
             is_restored: false,
+            is_original: false,
             region: "default".into(),
             zone: "default".into(),
             machine: None,

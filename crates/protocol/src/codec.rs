@@ -23,7 +23,7 @@ use annulus_coordinator::Reply;
 use bytes::Bytes;
 
 use crate::message::Message;
-use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
+use crate::peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Testimony};
 use crate::regions::{RegionLag, RegionReport};
 use value::{Tagged, Wire};
 
@@ -170,8 +170,11 @@ value::wire_struct!(PeerWrite {
     durability,
     hint_for,
     delta,
-    abridged
+    abridged,
+    inquiry
 });
+value::wire_struct!(Inquiry { read, checked });
+value::wire_struct!(Testimony { is_witness, missed });
 value::wire_struct!(PeerRelay { on, write });
 value::wire_struct!(PeerRead {
     request,

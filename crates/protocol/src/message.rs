@@ -313,7 +313,7 @@ pub enum Message {
         /// The number of the [`Message::Write`].
         request: u64,
         /// Success, or why the replica refused.
-        result: Result<(), Refusal>,
+        result: Result<crate::Testimony, Refusal>,
     },
     /// Asks a replica for a key.
     Read(PeerRead),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{Abridged, Instant};
+use annulus_causality::{Abridged, Dot, Instant, Object};
 use annulus_coordinator::{Durability, KeyRequest, Omit};
 use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
@@ -27,6 +27,26 @@ pub struct PeerWrite {
     /// For some changes of a set or a map: the whole key after the change. The owner stores this instead of the delta's object, which has only
     /// the changed entry.
     pub abridged: Option<Arc<Abridged>>,
+    /// Set if the coordinator must know what the write has missed.
+    pub inquiry: Option<Inquiry>,
+}
+
+/// Asks an owner whether it has a write that the coordinator has not seen.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Inquiry {
+    /// The owner is a witness if it would count in this read.
+    pub read: Asks,
+    /// The versions for which the write's condition holds. No other write may have replaced them.
+    pub checked: Vec<Dot>,
+}
+
+/// An owner's answer to an [`Inquiry`]. The default says nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Testimony {
+    /// Whether the owner has every write that it has acknowledged. Otherwise the absence of `missed` proves nothing.
+    pub is_witness: bool,
+    /// The owner's object, if it has a write that the coordinator has not seen.
+    pub missed: Option<Box<Object>>,
 }
 
 /// Asks an owner in another region to store a delta and to pass it on, so that it crosses the network between the regions once.

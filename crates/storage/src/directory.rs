@@ -1,6 +1,7 @@
 //! A data directory is used by one process at a time, and belongs to one node and one cluster forever.
 
 mod error;
+mod home;
 mod identity;
 mod space;
 
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use crate::engine::{EngineError, Syncer, wait_for_release};
 
 pub use error::DirectoryError;
+use home::Home;
+pub use home::Provenance;
 pub(crate) use identity::Identity;
 pub(crate) use space::FreeSpace;
 
@@ -28,6 +31,8 @@ const ENGINE_PREFIX: &str = "engine-";
 /// Extension of an engine's directory while it is being created. It holds no data yet.
 pub(crate) const UNFINISHED: &str = "unfinished";
 const LOCK_FILE: &str = "LOCK";
+/// An empty file that exists from a clean stop until the node runs again.
+const STOPPED_FILE: &str = "STOPPED";
 /// Prefix of the directory of a damaged engine that was set aside.
 const SET_ASIDE_PREFIX: &str = "damaged-";
 /// Where another engine gets a copy of the data, until it has all of it.
@@ -117,6 +122,8 @@ pub struct DataDirectory {
     node: String,
     cluster: Option<String>,
     copies: Option<u8>,
+    /// Where the engine was when the node last ran.
+    home: Option<Home>,
     has_older_format: bool,
     _lock: File,
 }
@@ -139,6 +146,7 @@ impl DataDirectory {
             node: node.to_owned(),
             cluster: None,
             copies: None,
+            home: None,
             has_older_format: false,
             _lock: lock,
         };
@@ -154,6 +162,7 @@ impl DataDirectory {
             Some(identity) => {
                 directory.cluster = identity.cluster;
                 directory.copies = identity.copies;
+                directory.home = identity.home;
                 directory.has_older_format = identity.format < FORMAT_VERSION;
             }
         }
@@ -181,6 +190,79 @@ impl DataDirectory {
             self.has_older_format = false;
         }
         Ok(())
+    }
+
+    /// Whether the engine's files are those that the node has last run with.
+    ///
+    /// # Errors
+    /// If the directory cannot be read.
+    pub fn provenance(&self) -> Result<Provenance, DirectoryError> {
+        let both = self.home.zip(self.home_of_engine()?);
+        Ok(both.map_or(Provenance::Unknown, |(noted, found)| noted.judge(found)))
+    }
+
+    fn home_of_engine(&self) -> Result<Option<Home>, DirectoryError> {
+        let path = self.engines()?.first().map(|engine| self.engine_path(engine));
+        path.map(|path| Home::of(&path).map_err(io_error("checking", &path)))
+            .transpose()
+    }
+
+    /// Takes a copy for the original, because the operator says that no node has run with that since.
+    ///
+    /// # Errors
+    /// [`DirectoryError::NotStopped`] if its node had not stopped cleanly when the copy was made.
+    pub fn accept_move(&mut self) -> Result<(), DirectoryError> {
+        if self.provenance()? != Provenance::Copy {
+            return Ok(());
+        }
+        if !self.place.path.join(STOPPED_FILE).exists() {
+            return Err(DirectoryError::NotStopped {
+                path: self.place.path.clone(),
+            });
+        }
+        self.note_home(self.home_of_engine()?)
+    }
+
+    /// From now on, these files are the original. Call it once the node has stored on disk whether they were a copy.
+    ///
+    /// # Errors
+    /// If the directory cannot be changed. The next start then doubts the files as this one did.
+    pub fn note_running(&mut self) -> Result<(), DirectoryError> {
+        self.place.check()?;
+        let stopped = self.place.path.join(STOPPED_FILE);
+        if stopped.exists() {
+            fs::remove_file(&stopped).map_err(io_error("deleting", &stopped))?;
+        }
+        self.note_home(self.home_of_engine()?)
+    }
+
+    /// Notes that the node has stopped with all its writes on disk, so that the directory may be [moved](DataDirectory::accept_move).
+    ///
+    /// # Errors
+    /// If no file can be created.
+    pub fn note_stopped(&self) -> Result<(), DirectoryError> {
+        self.place.check()?;
+        let stopped = self.place.path.join(STOPPED_FILE);
+        File::create(&stopped).map(drop).map_err(io_error("creating", &stopped))
+    }
+
+    /// Call this before another engine takes the place of the present one, so that it does not look like a copy. A copy stays one.
+    ///
+    /// # Errors
+    /// If the identity file cannot be written.
+    pub fn expect_new_engine(&mut self) -> Result<(), DirectoryError> {
+        match self.provenance()? {
+            Provenance::Copy => Ok(()),
+            Provenance::Original | Provenance::Unknown => self.note_home(None),
+        }
+    }
+
+    fn note_home(&mut self, home: Option<Home>) -> Result<(), DirectoryError> {
+        let before = std::mem::replace(&mut self.home, home);
+        if before == home {
+            return Ok(());
+        }
+        self.write_identity().inspect_err(|_| self.home = before)
     }
 
     /// Its path.
@@ -374,6 +456,9 @@ impl DataDirectory {
         }
         if let Some(copies) = self.copies {
             text += &format!("copies {copies}\n");
+        }
+        if let Some(home) = self.home {
+            text += &format!("home {home}\n");
         }
         let path = self.place.path.join(IDENTITY_FILE);
         write_durably(&path, text.as_bytes()).map_err(io_error("writing", &path))
@@ -656,6 +741,41 @@ mod tests {
         fs::create_dir(place.path().join("engine-fjall")).unwrap();
         let error = directory.check_engine("sled").unwrap_err().to_string();
         assert!(error.contains("holds data of the engine fjall"), "{error}");
+    }
+
+    #[test]
+    fn a_copy_is_noticed_until_a_node_has_run_with_it() {
+        let place = tempfile::tempdir().unwrap();
+        let path = |name| place.path().join(name);
+        let open = |name| DataDirectory::open(&path(name), "n1").unwrap();
+        let copy = |from, to| {
+            let copied = std::process::Command::new("cp")
+                .arg("-a")
+                .args([path(from), path(to)])
+                .status();
+            assert!(copied.unwrap().success());
+        };
+        let mut original = open("original");
+        fs::create_dir(original.engine_path("append")).unwrap();
+        assert_eq!(original.provenance().unwrap(), Provenance::Unknown);
+        original.note_running().unwrap();
+        copy("original", "running");
+        original.note_stopped().unwrap();
+        copy("original", "stopped");
+        drop(original);
+        fs::rename(path("original"), path("renamed")).unwrap();
+        assert_ne!(open("renamed").provenance().unwrap(), Provenance::Copy);
+
+        let mut running = open("running");
+        assert!(matches!(running.accept_move(), Err(DirectoryError::NotStopped { .. })));
+        running.expect_new_engine().unwrap();
+        assert_eq!(running.provenance().unwrap(), Provenance::Copy);
+        running.note_running().unwrap();
+        assert_ne!(running.provenance().unwrap(), Provenance::Copy);
+
+        assert_eq!(open("stopped").provenance().unwrap(), Provenance::Copy);
+        open("stopped").accept_move().unwrap();
+        assert_ne!(open("stopped").provenance().unwrap(), Provenance::Copy);
     }
 
     #[test]

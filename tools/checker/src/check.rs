@@ -11,6 +11,7 @@ mod key;
 mod promise;
 mod seen;
 mod session;
+mod winners;
 mod words;
 
 pub use answers::Answers;
@@ -52,6 +53,7 @@ pub fn check_with(history: &History, promises: &Promises) -> Vec<Violation> {
         seen::check(&mut found);
         held::check(&mut found);
         session::check(&mut found);
+        winners::check(&mut found);
     }
     violations
 }

@@ -2,7 +2,7 @@
 //!
 //! Each write writes its own [`Operation::number`] as the value. So every value identifies its write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Write};
 
 use serde::{Deserialize, Serialize};
@@ -135,7 +135,12 @@ fn one() -> u8 {
 pub enum Replaces {
     /// The write had no context, so it replaces every value that its coordinator knows.
     Known,
-    /// The write had a context or a condition, and replaces these values. The context of a read contains the values that it
+    /// The write had no context, and was strict. If a majority has acknowledged it, it also replaces every value that a majority had
+    /// acknowledged before it began. For that, it may be [stored twice](History::stored_twice).
+    Earlier,
+    /// The write had a condition that holds only for these values. No other such write replaces them too.
+    Matched(Vec<u64>),
+    /// The write had a context, and replaces these values. The context of a read contains the values that it
     /// returned, and the context of a write contains its own value.
     Shown(Vec<u64>),
 }
@@ -148,6 +153,13 @@ pub enum Outcome {
     Read {
         /// The values returned. 0 stands for a value that is not an operation's number.
         values: Vec<u64>,
+        /// The number of owners that answered.
+        answered: u8,
+        /// The number of owners.
+        n: u8,
+    },
+    /// A listing has named the key. One that leaves it out is recorded as a read of no values.
+    Listed {
         /// The number of owners that answered.
         answered: u8,
         /// The number of owners.
@@ -207,6 +219,8 @@ pub struct History {
     pub finals: Vec<Final>,
     /// All requests to strong buckets. [`strong::judge`](crate::strong::judge) checks them.
     pub strong: Vec<crate::strong::Attempt>,
+    /// The values that were stored under two dots, if that is known. Clients cannot know it, so files leave it out.
+    pub stored_twice: Option<BTreeSet<u64>>,
 }
 
 /// Why a history cannot be read.

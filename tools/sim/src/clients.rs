@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use annulus_checker::{Action, Counted, Operation, Outcome, Replaces};
 use annulus_coordinator::{
-    Answer, Counted as CountedBy, Durability, KeyRequest, Level, ListRequest, Mode, NewValue, Operation as Asked,
-    Options, Outcome as WriteOutcome, Reply, Request, Written,
+    Answer, Counted as CountedBy, Durability, Found, KeyRequest, Level, ListRequest, Mode, NewValue,
+    Operation as Asked, Options, Outcome as WriteOutcome, Page, Reply, Request, Written,
 };
 use annulus_ring::{Bucket, Key};
 
@@ -90,7 +90,7 @@ impl Clients {
         let typed = typed::policy(bucket).and_then(|_| match &ask {
             Ask::Get => Some(typed::Asked::Get),
             Ask::Delete { with } => Some(typed::Asked::Delete {
-                token: preconditions(with.clone()).1,
+                token: preconditions(with.clone(), options.mode).1,
             }),
             Ask::Change { change, token } => Some(typed::Asked::Change {
                 change: change.clone(),
@@ -98,6 +98,7 @@ impl Clients {
             }),
             _ => None,
         });
+        let preconditions = |with| preconditions(with, options.mode);
         let (action, asked) = match ask {
             Ask::Get => (Action::Get { strict }, Some(Asked::Get)),
             Ask::Put { bytes, with } => {
@@ -156,6 +157,9 @@ impl Clients {
             self.keys.insert((bucket, key.clone()));
         }
         let name = Bucket::parse(bucket).expect("a workload's name is a bucket's");
+        let effective = asked
+            .as_ref()
+            .map_or(options, |operation| effective_options(operation, options));
         let mut session = None;
         let mut sent = None;
         let request = match asked {
@@ -209,7 +213,7 @@ impl Clients {
             bucket,
             operation,
             timeout_us,
-            options,
+            options: effective,
             kind,
             token: sent,
             typed,
@@ -253,7 +257,13 @@ impl Clients {
         // The node may have forwarded the request just before it replied. The write may then still happen within the timeout.
         operation.deadline_us = end_us + timeout_us + SLACK_US;
         match kind {
-            Kind::List { limit } => return self.check_list(bucket, limit, reply).map_err(answers),
+            Kind::List { limit } => {
+                if let Some(Ok(Answer::Page(page))) = reply {
+                    self.check_page(bucket, limit, page).map_err(answers)?;
+                    self.record_page(bucket, &operation, &options, page);
+                }
+                return Ok(());
+            }
             Kind::Foreign => {
                 return match reply {
                     Some(Ok(_)) => Err(answers(format!(
@@ -284,7 +294,8 @@ impl Clients {
                             .read(&key, number, operation.start_us * MICROSECOND, found);
                     }
                 }
-                let is_thin = operation.counted == Counted::EachRegion && options.mode != Some(Mode::Strict);
+                let is_thin = operation.counted == Counted::EachRegion && options.mode == Some(Mode::Sloppy);
+                check_found(number, found, &options).map_err(answers)?;
                 operation.outcome = Outcome::Read {
                     values: values.clone(),
                     answered: if is_thin {
@@ -350,7 +361,7 @@ impl Clients {
                     n: written.n,
                 };
                 if let Action::Delete { asked, .. } = &mut operation.action
-                    && options.mode == Some(Mode::Strict)
+                    && options.mode != Some(Mode::Sloppy)
                 {
                     *asked = options.w.unwrap_or(Level::Quorum).required(written.n).unwrap_or(1);
                 }
@@ -425,10 +436,39 @@ impl Clients {
         Ok(())
     }
 
-    fn check_list(&self, bucket: &'static str, limit: usize, reply: Option<&Reply>) -> Result<(), String> {
-        let Some(Ok(Answer::Page(page))) = reply else {
-            return Ok(());
-        };
+    /// Records the first page of a listing as a read of each key in its range, if a majority of all owners must have answered.
+    fn record_page(&mut self, bucket: &'static str, listing: &Operation, options: &Options, page: &Page) {
+        let is_majority =
+            matches!(options.r, None | Some(Level::Quorum | Level::All)) && options.mode != Some(Mode::Sloppy);
+        if !is_majority || page.served.is_some() || self.may_get_regions {
+            return;
+        }
+        // A page has no numbers. These meet only majorities, however many owners there are.
+        let (answered, n) = (2, 3);
+        let is_in_range = |key: &String| page.next.as_ref().is_none_or(|next| key.as_bytes() < &next[..]);
+        for (_, key) in self
+            .keys
+            .iter()
+            .filter(|(other, key)| *other == bucket && is_in_range(key))
+        {
+            let outcome = if page.keys.iter().any(|listed| listed.as_bytes() == key.as_bytes()) {
+                Outcome::Listed { answered, n }
+            } else {
+                Outcome::Read {
+                    values: Vec::new(),
+                    answered,
+                    n,
+                }
+            };
+            self.operations.push(Operation {
+                key: format!("{bucket}/{key}"),
+                outcome,
+                ..listing.clone()
+            });
+        }
+    }
+
+    fn check_page(&self, bucket: &'static str, limit: usize, page: &Page) -> Result<(), String> {
         if page.keys.len() > limit || !page.keys.is_sorted() {
             return Err(format!(
                 "a page must have at most {limit} sorted keys, but has {:?}",
@@ -503,7 +543,7 @@ fn check_written(
             "write {number} required {required} of {n} replicas, but succeeded with {answered}"
         ));
     }
-    if fallbacks > 0 && options.mode == Some(Mode::Strict) {
+    if fallbacks > 0 && options.mode != Some(Mode::Sloppy) {
         return Err(format!(
             "write {number} was strict, but {fallbacks} fallbacks were counted"
         ));
@@ -511,11 +551,44 @@ fn check_written(
     Ok(())
 }
 
-fn preconditions(with: With) -> (Replaces, Option<String>, Option<annulus_coordinator::Condition>) {
+/// Checks that a strict read without a level of its own has counted a majority, and only owners that have all their writes.
+fn check_found(number: u64, found: &Found, options: &Options) -> Result<(), String> {
+    let Found {
+        answered,
+        unconfirmed,
+        n,
+        ..
+    } = *found;
+    let has_majority = options.r.is_some() || found.region.is_some() || answered > n / 2;
+    if options.mode != Some(Mode::Sloppy) && (unconfirmed > 0 || !has_majority) {
+        return Err(format!(
+            "read {number} was strict, but succeeded with {answered} of {n} owners, of which {unconfirmed} were unconfirmed"
+        ));
+    }
+    Ok(())
+}
+
+/// A condition needs a strict majority of all owners, whatever its request says.
+fn effective_options(operation: &Asked, options: Options) -> Options {
+    if !operation.is_conditional() || operation.is_guarded() {
+        return options;
+    }
+    Options {
+        mode: Some(Mode::Strict),
+        w: options
+            .w
+            .filter(|w| !matches!(w, Level::One | Level::LocalQuorum))
+            .or(Some(Level::Quorum)),
+        ..options
+    }
+}
+
+fn preconditions(with: With, mode: Option<Mode>) -> (Replaces, Option<String>, Option<annulus_coordinator::Condition>) {
     match with {
-        With::Nothing => (Replaces::Known, None, None),
+        With::Nothing if mode == Some(Mode::Sloppy) => (Replaces::Known, None, None),
+        With::Nothing => (Replaces::Earlier, None, None),
         With::Context(sight) => (Replaces::Shown(sight.values), Some(sight.token), None),
-        With::Guard(condition, values) => (Replaces::Shown(values), None, Some(condition)),
+        With::Guard(condition, values) => (Replaces::Matched(values), None, Some(condition)),
     }
 }
 

@@ -4,6 +4,7 @@ use annulus_causality::TokenKey;
 use annulus_node::Node;
 use annulus_ring::{NodeId, Partitions, Topology};
 use annulus_storage::Replica;
+use annulus_storage::directory::Provenance;
 use bytes::Bytes;
 
 use crate::disk::Disk;
@@ -105,7 +106,14 @@ impl World {
             self.kill(node, Death::Killed);
             let latest = ring_epoch(&self.processes[node].disk, self.partitions);
             self.lose(node, |disk| disk.become_copy_of(&backup));
-            let process = &self.processes[node];
+            let process = &mut self.processes[node];
+            // Some file systems cannot tell a copy from its original.
+            let can_tell = process.starts.is_multiple_of(2);
+            process.provenance = if can_tell {
+                Provenance::Copy
+            } else {
+                Provenance::Unknown
+            };
             if let Some((old, latest)) = topology_on(&process.disk, self.partitions).zip(latest)
                 && !process.is_restored()
             {

@@ -23,6 +23,7 @@ pub(crate) fn forget_contexts(operations: &mut [Operation], left: &BTreeMap<u64,
     for operation in operations {
         let is_lost = has_lost_context(operation, left) || operation.outcome == Outcome::Unknown;
         if let (true, Action::Put { replaces, .. } | Action::Delete { replaces, .. }) = (is_lost, &mut operation.action)
+            && *replaces != Replaces::Earlier
         {
             *replaces = Replaces::Known;
         }

@@ -179,7 +179,11 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::MissedDeleteUnexplained => (&["questions", "isolate", "no-catch-up"], &["cycles"], Some(3)),
         Mutant::ForgottenInOtherRing => (&["undone"], &["sessions"], Some(5)),
         Mutant::ForgottenIgnored => (&["isolate", "no-catch-up"], &["sessions"], Some(3)),
-        Mutant::DeletesOnlyKnown => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
+        Mutant::SloppyByDefault => (&["isolate"], &["own-keys"], Some(5)),
+        Mutant::ListingAsksOne => (&["isolate", "no-catch-up"], &["listings"], Some(3)),
+        Mutant::SecondWinner => (&["one-way", "pause", "bridge"], &["counters"], Some(3)),
+        Mutant::DoubtForgottenByRestart => (&["old-copy-alone", "isolate", "no-catch-up"], &["own-keys"], Some(3)),
+        Mutant::DeletesOnlyKnown | Mutant::MissedVersionStays => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (
             &["isolate", "blackout", "no-handoff"],
             &["registers", "churn", "lww"],

@@ -3,6 +3,7 @@
 use annulus_causality::Instant;
 use annulus_node::{Input, Node, Now, Settings};
 use annulus_ring::NodeId;
+use annulus_storage::directory::Provenance;
 
 use crate::disk::Disk;
 use crate::oracles::rest::Rest;
@@ -39,6 +40,8 @@ pub(crate) struct Process {
     pub(crate) restores: u32,
     /// Whether a fault starts it with `--restored`, and leaves its clock alone.
     pub(crate) is_told_restored: bool,
+    /// What its next start finds out about its disk. The first sync makes it the original.
+    pub(crate) provenance: Provenance,
     /// Whether the node was declared lost and has not been added to the ring again. Nobody asks it for its data.
     pub(crate) is_declared_lost: bool,
     /// Whether it ends as soon as it has handed its work over.
@@ -119,9 +122,9 @@ impl Process {
         self.settings = self.original.clone();
     }
 
-    /// Whether it starts with `--restored`.
+    /// Whether it starts with `--restored`, or notices that its disk is a copy.
     pub(crate) fn is_restored(&self) -> bool {
-        self.restores > 0 || self.is_told_restored
+        self.restores > 0 || self.is_told_restored || self.provenance == Provenance::Copy
     }
 
     pub(crate) fn is_running(&self) -> bool {

@@ -8,7 +8,7 @@ mod verdict;
 use std::collections::BTreeMap;
 
 use annulus_checker::{Final, Operation, Outcome};
-use annulus_coordinator::{Answer, Failure, Level, Options, Reply, Request};
+use annulus_coordinator::{Answer, Failure, Level, Mode, Options, Reply, Request};
 use annulus_ring::{Address, Bucket, Key, NodeId, Placement};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -345,12 +345,23 @@ impl Run<'_> {
         for (bucket, key) in keys {
             for node in (0..self.world.count()).filter(|&node| Some(node) != without) {
                 for ask in [plain_write(bucket), Ask::Get] {
-                    let call = Call {
-                        key: key.clone(),
-                        ask,
-                        options: Options::default(),
+                    // Buckets with regions have local levels, which only a sloppy request gives up.
+                    let level = self.placement(bucket).is_definable().then_some(Level::Quorum);
+                    let strict = Options {
+                        r: level,
+                        w: level,
+                        ..Options::default()
                     };
-                    self.must_succeed(bucket, node, call)?;
+                    let sloppy = Options {
+                        mode: Some(Mode::Sloppy),
+                        ..Options::default()
+                    };
+                    // An owner that is recovering is not intact.
+                    let is_intact = self.is_recovered();
+                    for options in [sloppy].into_iter().chain(is_intact.then_some(strict)) {
+                        let (key, ask) = (key.clone(), ask.clone());
+                        self.must_succeed(bucket, node, Call { key, ask, options })?;
+                    }
                 }
             }
         }

@@ -11,6 +11,7 @@ use annulus_coordinator::Reply;
 use annulus_node::{Call, Effect, Input, Node, Now, Settings, Severity, Usage};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::{Bucket, Layout, MachineName, NodeId, Partitions};
+use annulus_storage::directory::Provenance;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -238,6 +239,7 @@ impl World {
                 kept_down: 0,
                 restores: 0,
                 is_told_restored: false,
+                provenance: Provenance::Unknown,
                 is_declared_lost: false,
                 is_leaving: false,
                 timer_at: None,
@@ -408,6 +410,7 @@ impl World {
                 let (now, seed) = (process.now(now), process.seed(seed));
                 let mut settings = process.settings.clone();
                 settings.is_restored = process.is_restored();
+                settings.is_original = process.provenance == Provenance::Original;
                 Node::open(settings, replica, now, seed).map_err(|error| error.to_string())
             });
         match opened {
@@ -600,6 +603,7 @@ impl World {
         let input = match self.processes[node].disk.sync_to(mark) {
             Ok(()) => {
                 self.processes[node].synced = batch;
+                self.processes[node].provenance = Provenance::Original;
                 Input::Synced { batch }
             }
             Err(reason) => Input::StorageFailed { reason },

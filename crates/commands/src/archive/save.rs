@@ -151,6 +151,7 @@ impl Save<'_> {
         let first = Page {
             prefix: self.prefix.clone(),
             limit: Some(1),
+            sloppy: Some(true),
             ..Page::default()
         };
         match self.client.list("annulus-export-of-all-buckets", &first).await {

@@ -131,7 +131,8 @@ proptest! {
         for step in &steps {
             match *step {
                 WriteStep::KeepHint { owner } => kept.push(owner),
-                WriteStep::SendHint { to, owner } if answered.contains(&to) => kept.push(owner),
+                // A strict write does not wait for its hints.
+                WriteStep::SendHint { to, owner } if answered.contains(&to) || mode == Mode::Strict => kept.push(owner),
                 _ => {}
             }
         }

@@ -1,7 +1,7 @@
 //! `POST /v1/kv/{bucket}/{key}?op=touch`: changes when a value expires, without sending the value.
 //!
 //! It reads the value, and writes the same one on the condition that the key still has it. If another write has come in between, it begins again.
-//! So it undoes no other write, as long as one node coordinates the key, and needs no message between nodes. A strong bucket does it in one step.
+//! A strong bucket does it in one step.
 
 use std::{
     rc::Rc,
@@ -9,7 +9,7 @@ use std::{
 };
 
 use annulus_coordinator::{
-    Action, Condition, Found, KeyRequest, Line, NewValue, Operation, Options, Transaction, refuse_quorums,
+    Action, Condition, Found, KeyRequest, Level, Line, NewValue, Operation, Options, Transaction, refuse_quorums,
 };
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, StatusCode, request::Parts};
@@ -23,7 +23,8 @@ use crate::{
     idempotency::Keyed,
     parameters::{self, invalid},
     problem::{
-        DEADLINE_PASSED, Handled, INVALID_HEADER, Problem, UNRESOLVED_SIBLINGS, WRONG_OPERATION, condition_failed,
+        CONTENDED, DEADLINE_PASSED, Handled, INVALID_HEADER, Problem, UNRESOLVED_SIBLINGS, WRONG_OPERATION,
+        condition_failed,
     },
     response,
     state::{Connection, Service},
@@ -40,7 +41,7 @@ pub(super) async fn run<S: Service>(
     body: RequestBody,
 ) -> Handled {
     let began = Instant::now();
-    let (options, expiry) = parameters::touch_options(head.uri.query())?;
+    let (mut options, expiry) = parameters::touch_options(head.uri.query())?;
     let condition = conditions::of_write(&head.headers)?;
     if condition == WriteCondition::Node(Some(Condition::Absent)) {
         return Err(refused("if-none-match", "op=touch needs a value"));
@@ -65,7 +66,7 @@ pub(super) async fn run<S: Service>(
     if config.as_ref().is_some_and(|config| config.conflicts.is_typed()) {
         return Err(only_for_values(&bucket));
     }
-    if config.is_some_and(|config| config.placement.is_strong()) {
+    if config.as_ref().is_some_and(|config| config.placement.is_strong()) {
         refuse_quorums(&options)?;
         let idempotency = match keyed {
             Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), b"").await?,
@@ -93,12 +94,17 @@ pub(super) async fn run<S: Service>(
             None => strong::write(connection, transaction, session).await,
         };
     }
+    if config.is_some_and(|config| config.w == Level::LocalQuorum) {
+        // Only this level sees what another region has acknowledged alone.
+        (options.r, options.w) = (Some(Level::EachQuorum), Some(Level::EachQuorum));
+    }
     let end = began + options.timeout.unwrap_or(LONGEST);
+    let mut outcome = "none";
     loop {
         let left = end.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let detail = "others kept writing this key; its expiry was not changed, so retry";
-            return Err(DEADLINE_PASSED.because(detail).fact("outcome", "none"));
+            let detail = "others kept writing this key; retry";
+            return Err(DEADLINE_PASSED.because(detail).fact("outcome", outcome));
         }
         let options = Options {
             timeout: options.timeout.map(|_| left),
@@ -112,8 +118,8 @@ pub(super) async fn run<S: Service>(
         let options = expiry.add_to(options, Past::Refused)?;
         let operation = Operation::Write {
             value: Some(value),
-            token: Some(found.token),
-            condition: Some(Condition::Match(vec![found.etag])),
+            token: None,
+            condition: Some(Condition::Touched(found.etag)),
         };
         let request = KeyRequest {
             bucket: bucket.clone(),
@@ -125,6 +131,7 @@ pub(super) async fn run<S: Service>(
         };
         match kv::write(connection, request, session.clone(), None).await {
             Err(problem) if problem.status() == StatusCode::PRECONDITION_FAILED => {}
+            Err(problem) if problem.is(CONTENDED) => outcome = "unknown",
             Ok(mut response) => {
                 response::expiry(Some(expires), response.headers_mut());
                 return Ok(response);

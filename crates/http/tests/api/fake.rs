@@ -380,7 +380,9 @@ impl Fake {
                 token,
                 condition,
             } => {
-                if let (Some(Condition::Match(_)), Some(rival)) = (&condition, self.rival.take()) {
+                if let (Some(Condition::Match(_) | Condition::Touched(_)), Some(rival)) =
+                    (&condition, self.rival.take())
+                {
                     self.write(address.clone(), Some(rival), None, (None, Default::default()))?;
                 }
                 self.write(address, value, token, (condition, request.options))
@@ -422,6 +424,7 @@ impl Fake {
         let holds = match condition {
             None => true,
             Some(Condition::Absent) => now.is_none(),
+            Some(Condition::Touched(etag)) => now == Some(etag),
             Some(Condition::Exists) => now.is_some(),
             Some(Condition::Match(etags)) => now.is_some_and(|now| etags.contains(&now)),
         };

@@ -104,7 +104,7 @@ fn touch_honours_if_match() {
             let Operation::Write { condition, .. } = server.node.last().operation else {
                 panic!("no write");
             };
-            assert!(matches!(condition, Some(Condition::Match(tags)) if tags.len() == 1));
+            assert!(matches!(condition, Some(Condition::Touched(_))));
         }
         let other = format!("if-match: \"{}\"", "0".repeat(32));
         for fails in [

@@ -2,6 +2,7 @@
 
 use annulus_causality::{ConflictPolicy, DecodeError, Reader, put_bytes, put_varint};
 use annulus_coordinator::{BucketConfig, Durability, Failure, Level, Mode};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::{Bucket, NodeId, Placement};
 
@@ -24,7 +25,11 @@ pub(crate) fn default_config(placement: Placement) -> BucketConfig {
         placement,
         r: level,
         w: level,
-        mode: Mode::Sloppy,
+        mode: if planted(Mutant::SloppyByDefault) {
+            Mode::Sloppy
+        } else {
+            Mode::Strict
+        },
         durability: Durability::Disk,
         conflicts: ConflictPolicy::Siblings,
         ttl: None,

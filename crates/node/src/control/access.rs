@@ -81,6 +81,7 @@ fn put_account(
     let holds = match condition {
         None => true,
         Some(Condition::Absent) => etag.is_none(),
+        Some(Condition::Touched(_)) => false,
         Some(Condition::Exists) => etag.is_some(),
         Some(Condition::Match(etags)) => etag.is_some_and(|etag| etags.contains(&etag)),
     };

@@ -251,7 +251,7 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
     BucketsPart {
         buckets,
         has_more,
-        is_complete: is_readable && may_list(cluster, control.store, Mode::Strict),
+        is_complete: is_readable && may_list(cluster, control.store, cluster.usual_placement(), Mode::Strict),
         catalog: catalog_fingerprint(control.catalog),
     }
 }

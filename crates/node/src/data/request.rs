@@ -2,6 +2,7 @@
 
 mod attempts;
 mod change;
+mod contention;
 mod forward;
 mod forwarded;
 mod key;
@@ -18,6 +19,7 @@ mod sending;
 mod session;
 mod strong;
 mod survey;
+mod testimony;
 pub(crate) mod traffic;
 pub(crate) mod write;
 

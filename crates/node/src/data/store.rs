@@ -130,6 +130,7 @@ impl Store {
             mut witness,
             history_from,
             gap_since_ms,
+            is_whole,
         } = Memory::load(&replica)?;
         replica.set_log_limit(cluster.settings().max_log_entries);
         if cluster.waits_after_restore() {
@@ -175,7 +176,7 @@ impl Store {
             // The replica may have found damage while it was opened.
             store.note_loss(Loss::Certain);
         }
-        store.unconfirm_all(cluster);
+        store.unconfirm_after_start(cluster, is_whole);
         store.open_all_gaps(cluster, gap_since_ms);
         Ok(store)
     }
@@ -222,6 +223,7 @@ impl Store {
 
     /// If the staged writes are due, applies them as one engine batch, and requests a sync unless one is running.
     pub(crate) fn commit(&mut self, outbox: &mut Outbox, now: Instant) -> Commit {
+        self.note_whole();
         let staged = self.replica.staged_bytes();
         if self.failed.is_some() || (staged == 0 && !self.durable.has_work()) {
             return Commit::NotDue;

@@ -1,7 +1,7 @@
 //! Passes each message of a peer, and each completed sync, to the part that handles it.
 
 use annulus_coordinator::{EventKind, Place};
-use annulus_protocol::{ConsumerRecord, Message, Refusal};
+use annulus_protocol::{ConsumerRecord, Message, Refusal, Testimony};
 use annulus_ring::NodeId;
 
 use crate::cluster::epoch::{HeardEpoch, exchanges_dots};
@@ -47,8 +47,10 @@ impl Node {
             // A node that has handed the key over does not need the write.
             Message::WriteDone {
                 request,
-                result: Ok(()) | Err(Refusal::HandedOver),
-            } => data.requests.on_write_answer(cx, request, from),
+                result: result @ (Ok(_) | Err(Refusal::HandedOver)),
+            } => data
+                .requests
+                .on_write_answer(cx, request, from, result.unwrap_or_default()),
             Message::WriteDone {
                 request,
                 result: Err(Refusal::LacksVersions),
@@ -253,9 +255,13 @@ impl Node {
             }
             let (data, cx) = &mut self.data_path();
             match completion {
-                Completion::Write(id) => data.requests.on_write_answer(cx, id, me),
-                Completion::PeerWrite { peer, request } => {
-                    let result = Ok(());
+                Completion::Write(id) => data.requests.on_write_answer(cx, id, me, Testimony::default()),
+                Completion::PeerWrite {
+                    peer,
+                    request,
+                    testimony,
+                } => {
+                    let result = Ok(testimony);
                     cx.outbox.send(peer, Message::WriteDone { request, result });
                 }
                 Completion::Hint { peer, sequence } => cx.outbox.send(peer, Message::HintTaken { sequence }),

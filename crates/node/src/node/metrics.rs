@@ -176,7 +176,7 @@ pub(super) fn usage(node: &Node) -> Usage {
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),
         partitions_recovering: node.store.recovering(&node.cluster).len(),
-        partitions_unconfirmed: node.store.confirmation().unconfirmed_count(),
+        partitions_unconfirmed: node.store.count_unconfirmed(&node.cluster),
         log_entries: node.store.replica().log_entries(),
         waiting_feeds: node.data.feeds.waiting(),
         ring_change: node

@@ -51,6 +51,8 @@ counters! {
     apart: "contents_apart_total",
     /// Writes restamped because their coordinator knew later ones.
     stamped_anew: "writes_restamped_total",
+    /// Writes that were stored, and then found another write that their coordinator had missed.
+    contended: "writes_contended_total",
     /// Requests from peers dropped because their deadline had passed.
     expired: "peer_requests_expired_total",
     /// Replicas that a read found behind and repaired.

@@ -4,7 +4,7 @@ use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{BucketSpec, Failure, Level, Options, Outcome, Request};
 use annulus_ring::{Bucket, NodeId};
 
-use crate::testbed::{SECOND, World, YEAR_MILLIS, id};
+use crate::testbed::{SECOND, World, YEAR_MILLIS, id, sloppy};
 
 fn last_write_wins(nodes: usize) -> World {
     let mut world = World::formed(nodes);
@@ -114,7 +114,7 @@ fn a_value_from_the_far_future_is_replaced_by_later_writes() {
         restart(&mut world, id("n3"));
         let alone = Options {
             w: Some(Level::One),
-            ..Options::default()
+            ..sloppy()
         };
         world.put(id("n3"), "k", "future", None, alone).unwrap();
         world.start(id("n1"));
@@ -126,7 +126,7 @@ fn a_value_from_the_far_future_is_replaced_by_later_writes() {
             "the value reaches all owners"
         );
         for (node, value) in [("n1", "one"), ("n3", "three"), ("n2", "two")] {
-            let written = world.put(id(node), "k", value, None, Options::default());
+            let written = world.put(id(node), "k", value, None, sloppy());
             assert!(written.is_ok(), "through {node}: {written:?}");
             assert_eq!(shown(&mut world, id("n1"), "k"), [value]);
         }

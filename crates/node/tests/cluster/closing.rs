@@ -120,7 +120,7 @@ fn all_clocks_are_open(world: &World, node: NodeId) -> bool {
 
 #[test]
 fn a_rolling_restart_skips_no_incarnations() {
-    let mut world = World::formed(3);
+    let mut world = World::with(3, |settings| settings.is_original = true);
     let nodes = world.nodes();
     for &node in &nodes {
         let before = world.node(node).incarnation();

@@ -7,7 +7,7 @@ use annulus_coordinator::{Answer, BucketConfig, BucketSpec, Failure, Options, Ou
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::Bucket;
 
-use crate::testbed::{SECOND, World, bucket, id, put, strict, values};
+use crate::testbed::{SECOND, World, bucket, id, put, sloppy, strict, values};
 
 fn lww() -> BucketSpec {
     BucketSpec {
@@ -463,7 +463,7 @@ fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
     let (owners, fallbacks) = world.preference("k");
     owners.iter().for_each(|owner| world.kill(*owner));
     world.advance(15 * SECOND);
-    world.put(fallbacks[0], "k", "v", None, Options::default()).unwrap();
+    world.put(fallbacks[0], "k", "v", None, sloppy()).unwrap();
     world.watch.lose.push("HintsWait");
     owners.iter().for_each(|owner| world.start(*owner));
     world.advance(5 * SECOND);
@@ -503,11 +503,11 @@ fn a_refused_declaration_stays_refused_after_restarts() {
     world.watch.deaf.clear();
     world.advance(10 * SECOND);
     world.reply(declaration).unwrap().unwrap_err();
-    world.put(declarer, "k", "v", None, Options::default()).unwrap();
+    world.put(declarer, "k", "v", None, sloppy()).unwrap();
     world.kill(away);
     world.kill(declarer);
     world.start(declarer);
     world.start(slow);
     world.advance(15 * SECOND);
-    world.put(slow, "k", "w", None, Options::default()).unwrap();
+    world.put(slow, "k", "w", None, sloppy()).unwrap();
 }

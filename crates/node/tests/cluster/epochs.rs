@@ -8,7 +8,7 @@ use annulus_ring::NodeId;
 
 use crate::recovery::{copy, from_one, put_back, start_alone};
 use crate::ring_changes::{add, change, join, remove};
-use crate::testbed::{SECOND, World, id, strict, values};
+use crate::testbed::{SECOND, World, id, sloppy, strict, values};
 
 fn others(world: &World, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut others = world.nodes();
@@ -21,7 +21,7 @@ fn a_node_that_restarts_alone_keeps_writes_as_hints() {
     let mut world = World::formed(3);
     let (owners, _) = world.preference("k");
     let (node, others) = (owners[1], others(&world, &[owners[1]]));
-    world.put(node, "k", "before", None, Options::default()).unwrap();
+    world.put(node, "k", "before", None, sloppy()).unwrap();
     world.advance(2 * SECOND);
     let disk = copy(&world, node);
     start_alone(&mut world, node, disk, &others);
@@ -31,7 +31,7 @@ fn a_node_that_restarts_alone_keeps_writes_as_hints() {
     assert_eq!((written.answered, written.fallbacks), (1, 1));
     let found = world.get(node, "k", from_one()).unwrap();
     assert_eq!((values(&found), found.unconfirmed), (vec!["alone".to_owned()], 1));
-    assert_eq!(world.list(node, "", 10).unwrap().keys.len(), 1);
+    assert_eq!(world.list_with(node, "", 10, sloppy()).unwrap().keys.len(), 1);
     let strictly = Options {
         w: Some(Level::One),
         ..strict()
@@ -52,7 +52,7 @@ fn writes_that_a_removed_node_accepts_alone_reach_the_present_owners() {
     let mut world = World::formed(4);
     let (owners, _) = world.preference("k");
     let node = owners[0];
-    world.put(node, "k", "before", None, Options::default()).unwrap();
+    world.put(node, "k", "before", None, sloppy()).unwrap();
     world.advance(2 * SECOND);
     let disk = copy(&world, node);
     let name = world.settings(node).name.as_str().to_owned();
@@ -83,9 +83,7 @@ fn a_restarted_minority_accepts_sloppy_writes_together() {
     world.advance(5 * SECOND);
     let keys: Vec<String> = (0..20).map(|key| format!("k{key}")).collect();
     for (number, key) in keys.iter().enumerate() {
-        let written = world
-            .put(nodes[number % 2], key, "v", None, Options::default())
-            .unwrap();
+        let written = world.put(nodes[number % 2], key, "v", None, sloppy()).unwrap();
         assert_eq!((written.answered, written.fallbacks), (2, 2), "{key}");
         let (owners, _) = world.preference(key);
         if owners.iter().any(|owner| world.is_running(*owner)) {

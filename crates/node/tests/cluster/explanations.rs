@@ -10,7 +10,7 @@ use annulus_coordinator::{
 };
 use annulus_ring::{Key, NodeId};
 
-use crate::testbed::{World, bucket, id, on_key, put};
+use crate::testbed::{World, bucket, id, on_key, put, sloppy};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -140,7 +140,7 @@ fn hints_alone_do_not_tell_the_value() {
     let (owners, fallbacks) = world.preference("k");
     owners.iter().for_each(|owner| world.kill(*owner));
     world.advance(10 * SECOND);
-    world.put(fallbacks[0], "k", "v", None, Options::default()).unwrap();
+    world.put(fallbacks[0], "k", "v", None, sloppy()).unwrap();
     let Explanation { hints, summary, .. } = explain(&mut world, fallbacks[0]);
     assert!(
         !hints.is_empty() && summary.contains("the value is not known"),

@@ -6,7 +6,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Condition, Failure, Level, Mode, Operation, Options, Outcome, Request};
 use annulus_protocol::{Message, PeerForward, RequestId};
 
-use crate::testbed::{SECOND, World, on_key, put, strict, values, within, write};
+use crate::testbed::{SECOND, World, on_key, put, sloppy, strict, values, within, write};
 
 fn r(count: u8) -> Options {
     Options {
@@ -98,13 +98,13 @@ fn fallbacks_keep_hints_and_deliver_them_to_returning_owners() {
     let (owners, fallbacks) = world.preference("k");
     world.kill(owners[1]);
     world.kill(owners[2]);
-    let written = world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    let written = world.put(owners[0], "k", "v", None, sloppy()).unwrap();
     assert_eq!((written.answered, written.fallbacks), (2, 1));
     // Only one owner is left. The hints of fallbacks complete the answer, but do not count.
-    let found = world.get(fallbacks[0], "k", Options::default()).unwrap();
+    let found = world.get(fallbacks[0], "k", sloppy()).unwrap();
     assert_eq!((values(&found), found.answered), (vec!["v".to_owned()], 1));
     assert!(
-        matches!(world.get(fallbacks[0], "nothing-here", Options::default()), Ok(found) if found.versions.is_empty())
+        matches!(world.get(fallbacks[0], "nothing-here", sloppy()), Ok(found) if found.versions.is_empty())
             || world
                 .preference("nothing-here")
                 .0
@@ -115,7 +115,7 @@ fn fallbacks_keep_hints_and_deliver_them_to_returning_owners() {
     );
     let strict = Options {
         mode: Some(Mode::Strict),
-        ..Options::default()
+        ..sloppy()
     };
     let refused = world.put(owners[0], "k", "w", None, strict);
     assert!(matches!(
@@ -138,12 +138,10 @@ fn fallbacks_coordinate_writes_if_no_owner_is_left() {
     let mut world = World::formed(6);
     let (owners, fallbacks) = world.preference("k");
     owners.iter().for_each(|&owner| world.kill(owner));
-    let written = world.put(fallbacks[1], "k", "first", None, Options::default()).unwrap();
+    let written = world.put(fallbacks[1], "k", "first", None, sloppy()).unwrap();
     assert!(written.fallbacks >= 2, "{written:?}");
-    world
-        .put(fallbacks[2], "k", "second", None, Options::default())
-        .unwrap();
-    let refused = world.get(fallbacks[0], "k", Options::default());
+    world.put(fallbacks[2], "k", "second", None, sloppy()).unwrap();
+    let refused = world.get(fallbacks[0], "k", sloppy());
     assert!(
         matches!(refused, Err(Failure::QuorumUnreachable { .. })),
         "no owner answers: {refused:?}"
@@ -271,8 +269,8 @@ fn writes_on_both_sides_of_a_network_partition_become_siblings() {
     for a in left {
         right.iter().for_each(|&b| world.cut(a, b));
     }
-    world.put(owners[0], "k", "left", None, Options::default()).unwrap();
-    world.put(owners[1], "k", "right", None, Options::default()).unwrap();
+    world.put(owners[0], "k", "left", None, sloppy()).unwrap();
+    world.put(owners[1], "k", "right", None, sloppy()).unwrap();
     world.heal();
     world.advance(15 * SECOND);
     for owner in &owners {
@@ -301,17 +299,17 @@ fn a_listing_is_complete_while_owners_are_down() {
     let (owners, _) = world.preference("k");
     for number in 0..20 {
         world
-            .put(owners[0], &format!("before/{number:02}"), "v", None, Options::default())
+            .put(owners[0], &format!("before/{number:02}"), "v", None, sloppy())
             .unwrap();
     }
     world.kill(owners[0]);
     world.kill(owners[1]);
     for number in 0..20 {
         world
-            .put(owners[2], &format!("after/{number:02}"), "v", None, Options::default())
+            .put(owners[2], &format!("after/{number:02}"), "v", None, sloppy())
             .unwrap();
     }
-    let page = world.list(owners[2], "", 100).unwrap();
+    let page = world.list_with(owners[2], "", 100, sloppy()).unwrap();
     assert_eq!(page.keys.len(), 40);
 }
 
@@ -396,7 +394,7 @@ fn a_split_network_accepts_deletes_on_both_sides() {
     let (owners, fallbacks) = world.preference("k");
     let everywhere = Options {
         w: Some(Level::All),
-        ..Options::default()
+        ..sloppy()
     };
     let (left, right) = (
         [owners[0], fallbacks[0], fallbacks[1]],
@@ -407,7 +405,7 @@ fn a_split_network_accepts_deletes_on_both_sides() {
         right.iter().for_each(|&b| world.cut(a, b));
     }
     world.advance(2 * SECOND);
-    let deleted = world.delete(fallbacks[0], "k", Options::default()).unwrap();
+    let deleted = world.delete(fallbacks[0], "k", sloppy()).unwrap();
     assert_eq!((deleted.unconfirmed, deleted.fallbacks), (1, 1), "{deleted:?}");
     let refused = [
         world.delete(owners[0], "k", strict()),
@@ -421,10 +419,10 @@ fn a_split_network_accepts_deletes_on_both_sides() {
     ];
     assert!(refused.iter().all(Result::is_err), "{refused:?}");
     assert!(world.get(fallbacks[0], "k", r(1)).unwrap().versions.is_empty());
-    let deleted = world.delete(owners[1], "k", Options::default()).unwrap();
+    let deleted = world.delete(owners[1], "k", sloppy()).unwrap();
     assert_eq!(deleted.unconfirmed, 0, "{deleted:?}");
-    world.put(owners[1], "k", "new", None, Options::default()).unwrap();
-    world.delete(owners[0], "k", Options::default()).unwrap();
+    world.put(owners[1], "k", "new", None, sloppy()).unwrap();
+    world.delete(owners[0], "k", sloppy()).unwrap();
     world.heal();
     world.advance(15 * SECOND);
     for owner in &owners {
@@ -445,12 +443,12 @@ fn a_delete_without_a_token_needs_somebody_who_knows_the_value() {
             None,
             Options {
                 w: Some(Level::All),
-                ..Options::default()
+                ..sloppy()
             },
         )
         .unwrap();
     owners.iter().for_each(|owner| world.kill(*owner));
-    let refused = world.delete(fallbacks[0], "k", Options::default());
+    let refused = world.delete(fallbacks[0], "k", sloppy());
     let is_refused = matches!(
         refused,
         Err(Failure::QuorumUnreachable {
@@ -460,12 +458,10 @@ fn a_delete_without_a_token_needs_somebody_who_knows_the_value() {
     );
     assert!(is_refused, "{refused:?}");
     let delete = write(None, Some(&written.token), None);
-    world
-        .ask(fallbacks[0], on_key("b", "k", delete, Options::default()))
-        .unwrap();
+    world.ask(fallbacks[0], on_key("b", "k", delete, sloppy())).unwrap();
     owners.iter().for_each(|owner| world.start(*owner));
     world.advance(5 * SECOND);
-    assert_eq!(values(&world.get(owners[0], "k", Options::default()).unwrap()), [""; 0]);
+    assert_eq!(values(&world.get(owners[0], "k", sloppy()).unwrap()), [""; 0]);
 }
 
 /// After a failover, a write keeps what is later by its timestamp. A delete that did so would have no effect.

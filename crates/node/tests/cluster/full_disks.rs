@@ -3,7 +3,7 @@
 use annulus_coordinator::{Failure, Level, Options, Outcome};
 use annulus_ring::NodeId;
 
-use crate::testbed::{SECOND, World, strict, values};
+use crate::testbed::{SECOND, World, sloppy, strict, values};
 
 const FULL: u64 = 1;
 
@@ -95,10 +95,10 @@ fn fallbacks_keep_hints_for_full_owners() {
     let (owners, fallbacks) = world.preference("k");
     fill(&mut world, &owners[..2]);
     assert_refused(world.put(owners[0], "k", "v", None, strict()));
-    let written = world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    let written = world.put(owners[0], "k", "v", None, sloppy()).unwrap();
     assert_eq!((written.answered, written.fallbacks), (2, 1));
     for via in owners.iter().chain(&fallbacks) {
-        let found = world.get(*via, "k", Options::default()).unwrap();
+        let found = world.get(*via, "k", sloppy()).unwrap();
         assert_eq!(values(&found), ["v"], "reads prefer owners that have room");
     }
     owners.iter().for_each(|&owner| world.free_space(owner, u64::MAX));
@@ -113,7 +113,7 @@ fn a_full_fallback_gets_no_hints() {
     world.kill(owners[1]);
     world.kill(owners[2]);
     fill(&mut world, &fallbacks[..1]);
-    let written = world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    let written = world.put(owners[0], "k", "v", None, sloppy()).unwrap();
     assert_eq!((written.answered, written.fallbacks), (2, 1));
     assert_eq!(world.metric(fallbacks[0], "hints_waiting"), 0);
     assert_eq!(world.metric(fallbacks[0], "hints_refused_total"), 0);

@@ -10,7 +10,7 @@ use annulus_ring::{Capacity, Member, Moves, NodeId, NodeName, Partitions, Topolo
 use annulus_storage::engine::{Batch, Engine, Space};
 use bytes::Bytes;
 
-use crate::testbed::{MINUTE, World};
+use crate::testbed::{MINUTE, World, sloppy};
 
 /// Four nodes. The one that does not own "k" keeps the only copy of a write, as a hint for the first owner, which is down.
 fn with_a_hint_for_a_dead_owner() -> (World, Vec<NodeId>, NodeId) {
@@ -20,7 +20,7 @@ fn with_a_hint_for_a_dead_owner() -> (World, Vec<NodeId>, NodeId) {
     owners.iter().for_each(|owner| world.cut(*owner, keeper));
     let options = Options {
         w: Some(Level::One),
-        ..Options::default()
+        ..sloppy()
     };
     world.put(keeper, "k", "v", None, options).unwrap();
     assert_eq!(world.metric(keeper, "hints_waiting"), 3);

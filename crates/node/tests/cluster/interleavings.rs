@@ -6,7 +6,7 @@ use annulus_causality::{Change, ConflictPolicy};
 use annulus_coordinator::{Answer, BucketSpec, Found, Level, Operation, Options, Request};
 use annulus_ring::{Bucket, NodeId};
 
-use crate::testbed::{SECOND, World, address, id, keys_beside, on_key, strict};
+use crate::testbed::{SECOND, World, address, id, keys_beside, on_key, sloppy, strict};
 
 fn values(found: &Found) -> Vec<String> {
     let text = |version: &annulus_causality::Version| {
@@ -34,7 +34,7 @@ fn all() -> Options {
 
 fn increment(world: &mut World, node: NodeId, by: i64) {
     let change = Change::Increment(NonZeroI64::new(by).unwrap());
-    let request = on_key("b", "k", Operation::Change { change, token: None }, Options::default());
+    let request = on_key("b", "k", Operation::Change { change, token: None }, sloppy());
     let reply = world.ask(node, request);
     assert!(matches!(reply, Ok(Answer::Written(_))), "{reply:?}");
 }

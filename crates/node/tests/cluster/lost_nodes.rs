@@ -11,7 +11,7 @@ use annulus_ring::Stage;
 use crate::ring_changes::{
     KEYS, add, await_state, begin, cancel, change, join, latest, names, only_from, read_all, remove, write_all,
 };
-use crate::testbed::{MINUTE, SECOND, World, id, put, strict, values};
+use crate::testbed::{MINUTE, SECOND, World, id, put, sloppy, strict, values};
 
 #[test]
 fn a_cluster_recovers_after_losing_most_of_its_voters() {
@@ -359,9 +359,7 @@ fn cancelling_the_removal_of_lost_nodes_loses_no_write() {
     lost.iter().for_each(|node| world.kill(id(node)));
     world.advance(20 * SECOND);
     for key in 0..KEYS {
-        world
-            .put(id("n1"), &format!("k{key}"), "v", None, Options::default())
-            .unwrap();
+        world.put(id("n1"), &format!("k{key}"), "v", None, sloppy()).unwrap();
     }
     begin(&mut world, &recover(&lost)).unwrap();
     await_state(&mut world, "joint");

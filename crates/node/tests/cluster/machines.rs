@@ -8,7 +8,7 @@ use annulus_ring::{MachineName, NodeId, Ring};
 use crate::explanations::{kinds, overview};
 use crate::lost_nodes::lose;
 use crate::ring_changes::{add, begin, change, latest, read_all, remove, write_all};
-use crate::testbed::{SECOND, World, id};
+use crate::testbed::{SECOND, World, id, sloppy};
 
 /// n1 and n2 are on m1, n3 and n4 on m2, and so on.
 fn in_pairs(settings: &mut Settings) {
@@ -144,7 +144,7 @@ fn a_node_stands_in_for_an_owner_on_its_own_machine() {
     let mut world = World::with(6, in_pairs);
     let (owners, _) = world.preference("k");
     owners[1..].iter().for_each(|&owner| world.kill(owner));
-    let written = world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    let written = world.put(owners[0], "k", "v", None, sloppy()).unwrap();
     assert!(written.fallbacks > 0, "{written:?}");
 }
 

@@ -9,6 +9,7 @@ mod closing;
 mod consumers;
 mod costs;
 mod declarations;
+mod defaults;
 mod epochs;
 mod expiry;
 mod explanations;

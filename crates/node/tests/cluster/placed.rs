@@ -19,7 +19,7 @@ use annulus_node::Input;
 use annulus_ring::{Bucket, Key, Regions, Stage};
 
 use crate::recovery;
-use crate::testbed::{SECOND, World, id, on_key, put, strict, values, write};
+use crate::testbed::{SECOND, World, id, on_key, put, sloppy, strict, values, write};
 
 const EU: [&str; 3] = ["n1", "n3", "n5"];
 const US: [&str; 3] = ["n2", "n4", "n6"];
@@ -145,7 +145,7 @@ fn each_region_answers_for_itself_and_a_write_crosses_regions_once() {
 fn another_region_answers_while_the_only_owner_here_recovers() {
     let mut world = two_regions();
     declare(&mut world, "carts", regions(&[("eu", 3), ("us", 1)], None)).unwrap();
-    store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
+    store(&mut world, "n1", "eve", "apple", sloppy()).unwrap();
     world.advance(5 * SECOND);
     world.watch.lose = vec!["CaughtUp"];
     for node in US {
@@ -155,7 +155,7 @@ fn another_region_answers_while_the_only_owner_here_recovers() {
     }
     world.advance(5 * SECOND);
     for node in US {
-        let found = read(&mut world, node, "eve", Options::default()).unwrap();
+        let found = read(&mut world, node, "eve", sloppy()).unwrap();
         assert_eq!(
             (values(&found), found.region.as_deref()),
             (vec!["apple".to_owned()], Some("eu"))
@@ -210,16 +210,16 @@ fn a_dark_region_costs_the_other_one_nothing_and_catches_up() {
 #[test]
 fn if_the_near_copies_lack_a_quorum_another_region_serves() {
     let mut world = with_carts();
-    store(&mut world, "n2", "eve", "apple", Options::default()).unwrap();
+    store(&mut world, "n2", "eve", "apple", sloppy()).unwrap();
     world.advance(5 * SECOND);
     ["n4", "n6"].iter().for_each(|node| world.kill(id(node)));
     world.advance(15 * SECOND);
-    let found = read(&mut world, "n2", "eve", Options::default()).unwrap();
+    let found = read(&mut world, "n2", "eve", sloppy()).unwrap();
     assert_eq!(
         (values(&found), found.region.as_deref()),
         (vec!["apple".to_owned()], Some("eu"))
     );
-    let written = store(&mut world, "n2", "eve", "pear", Options::default()).unwrap();
+    let written = store(&mut world, "n2", "eve", "pear", sloppy()).unwrap();
     assert_eq!(written.region.as_deref(), Some("eu"));
     assert!(read(&mut world, "n2", "eve", strict()).is_err());
     assert!(store(&mut world, "n2", "eve", "plum", strict()).is_err());

@@ -9,13 +9,13 @@ use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
 use bytes::Bytes;
 
-use crate::testbed::{SECOND, World, id, keys_beside, strict};
+use crate::testbed::{SECOND, World, id, keys_beside, sloppy, strict};
 
 pub(crate) fn from_one() -> Options {
     Options {
         r: Some(Level::One),
         w: Some(Level::One),
-        ..Options::default()
+        ..sloppy()
     }
 }
 
@@ -66,12 +66,12 @@ fn an_isolated_node_with_an_old_disk_does_not_count_in_strict_reads() {
     let mut world = World::formed(3);
     let (owners, _) = world.preference("k");
     let (node, others) = (owners[2], [owners[0], owners[1]]);
-    world.put(node, "k", "old", None, Options::default()).unwrap();
+    world.put(node, "k", "old", None, sloppy()).unwrap();
     world.advance(2 * SECOND);
     let disk = copy(&world, node);
     let all = Options {
         w: Some(Level::All),
-        ..Options::default()
+        ..sloppy()
     };
     world.put(node, "k", "new", None, all).unwrap();
     world.advance(2 * SECOND);
@@ -140,7 +140,7 @@ fn a_cluster_that_was_restarted_accepts_writes_as_soon_as_it_is_ready() {
 fn a_strict_read_fails_until_a_restarted_owner_has_caught_up_with_all_others() {
     let mut world = World::formed(3);
     let (owners, _) = world.preference("k");
-    world.put(owners[0], "k", "v", None, Options::default()).unwrap();
+    world.put(owners[0], "k", "v", None, sloppy()).unwrap();
     world.kill(owners[2]);
     world.kill(owners[1]);
     world.start(owners[1]);
@@ -148,18 +148,18 @@ fn a_strict_read_fails_until_a_restarted_owner_has_caught_up_with_all_others() {
     // The owner that is down may be the only other one with a write that the restarted owner has acknowledged and lost.
     let refused = world.get(owners[0], "k", strict());
     assert!(matches!(refused, Err(Failure::QuorumUnreachable { .. })), "{refused:?}");
-    let found = world.get(owners[0], "k", Options::default()).unwrap();
+    let found = world.get(owners[0], "k", sloppy()).unwrap();
     assert_eq!(
         (values(&found), found.answered, found.unconfirmed),
         (vec![&b"v"[..]], 2, 1)
     );
-    let nothing = world.get(owners[0], "none", Options::default()).unwrap();
+    let nothing = world.get(owners[0], "none", sloppy()).unwrap();
     assert_eq!(
         (nothing.versions.len(), nothing.answered),
         (0, 2),
         "a missing key is reported as missing"
     );
-    world.put(owners[1], "k", "w", None, strict()).unwrap();
+    world.put(owners[1], "k", "w", Some(&found.token), strict()).unwrap();
     world.start(owners[2]);
     world.advance(5 * SECOND);
     assert_eq!(values(&world.get(owners[1], "k", strict()).unwrap()), [b"w"]);
@@ -227,7 +227,7 @@ fn a_hint_survives_the_restart_of_a_member_outside_the_ring() {
     assert_eq!(world.metric(outside, "incarnations_open"), 1, "a member is still down");
     world.start(keeper);
     world.advance(10 * SECOND);
-    let found = world.get(owners[0], "k", Options::default()).unwrap();
+    let found = world.get(owners[0], "k", sloppy()).unwrap();
     assert_eq!(values(&found), [b"v"]);
 }
 

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use annulus_coordinator::{Answer, Options, RegionView, Request};
+use annulus_coordinator::{Answer, RegionView, Request};
 use annulus_storage::Engine;
 use annulus_storage::engine::Space;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::regions::{HERE, THERE, two_regions};
-use crate::testbed::{MINUTE, SECOND, World, id};
+use crate::testbed::{MINUTE, SECOND, World, id, sloppy};
 
 fn regions(world: &mut World, node: &str) -> Vec<RegionView> {
     match world.ask(id(node), Request::Regions) {
@@ -31,9 +31,7 @@ fn each_node_says_how_far_the_other_region_is_behind() {
     let mut world = two_regions();
     let write = |world: &mut World, number: usize| {
         let (node, key) = (HERE[number % 3], format!("key/{number}"));
-        world
-            .put(id(node), &key, &"x".repeat(1000), None, Options::default())
-            .unwrap();
+        world.put(id(node), &key, &"x".repeat(1000), None, sloppy()).unwrap();
     };
     (0..50).for_each(|number| write(&mut world, number));
     world.advance(5 * SECOND);
@@ -116,8 +114,7 @@ struct Written(BTreeMap<String, (Duration, u64)>);
 impl Written {
     fn write(&mut self, world: &mut World, node: &str, bytes: usize) {
         let key = format!("key/{}", self.0.len());
-        let options = Options::default();
-        world.put(id(node), &key, &"x".repeat(bytes), None, options).unwrap();
+        world.put(id(node), &key, &"x".repeat(bytes), None, sloppy()).unwrap();
         // The bucket `b`, a zero byte, the key and the value.
         let size = (2 + key.len() + bytes) as u64;
         self.0.insert(key, (world.now(), size));

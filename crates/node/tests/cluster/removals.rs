@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use annulus_causality::{Change, ConflictPolicy};
-use annulus_coordinator::{Answer, Failure, Level, Options};
+use annulus_coordinator::{Answer, Failure, Level, Options, Written};
 use annulus_node::Input;
 use annulus_ring::NodeId;
 
 use crate::recovery::{copy, from_one, start_alone};
-use crate::testbed::{SECOND, World, address, keys_beside, on_key, write};
+use crate::testbed::{SECOND, World, address, keys_beside, on_key, sloppy, write};
 use crate::typed::{add, change, change_with, field, from_all, nodes, post, remove, set, shown, typed};
 
 /// Lets nobody catch up, and these nodes miss all writes.
@@ -29,6 +29,13 @@ fn change_alone(world: &mut World, changes: &[Change]) {
         world.ask(nodes[0], post("k", change.clone(), None, alone)).unwrap();
     }
     miss_writes(world, &[]);
+}
+
+fn change_sloppily(world: &mut World, node: NodeId, change: Change) -> Result<Written, Failure> {
+    match world.ask(node, post("k", change, None, sloppy()))? {
+        Answer::Written(written) => Ok(written),
+        other => panic!("{other:?}"),
+    }
 }
 
 fn unset(name: &str) -> Change {
@@ -230,13 +237,14 @@ fn a_removal_takes_no_field_from_an_owner_whose_new_value_is_still_a_hint() {
 fn a_removal_holds_if_only_a_fallback_has_counted() {
     for value in ["small".to_owned(), "large".repeat(10_000)] {
         let (mut world, nodes) = map(typed(4, ConflictPolicy::Map));
-        change(&mut world, nodes[0], set("b", &value)).unwrap();
+        nodes.iter().for_each(|node| world.settings(*node).is_original = true);
+        change_sloppily(&mut world, nodes[0], set("b", &value)).unwrap();
         change_alone(&mut world, &[set("a", "2")]);
         // Otherwise the fallback would get that write too.
         world.advance(10 * SECOND);
         nodes[1..3].iter().for_each(|owner| world.kill(*owner));
         world.advance(10 * SECOND);
-        assert_eq!(change(&mut world, nodes[0], unset("a")).unwrap().fallbacks, 1);
+        assert_eq!(change_sloppily(&mut world, nodes[0], unset("a")).unwrap().fallbacks, 1);
         world.kill(nodes[0]);
         nodes[1..3].iter().for_each(|owner| world.start(*owner));
         world.watch.deaf.clear();
@@ -264,13 +272,14 @@ fn removals_from_a_large_map_leave_no_hints_while_the_owners_suffice() {
 #[test]
 fn the_hints_for_many_changes_of_a_large_map_take_little_more_room_than_the_map() {
     let (mut world, nodes) = map(typed(4, ConflictPolicy::Map));
+    nodes.iter().for_each(|node| world.settings(*node).is_original = true);
     let large = "large".repeat(10_000);
-    change(&mut world, nodes[0], set("b", &large)).unwrap();
+    change_sloppily(&mut world, nodes[0], set("b", &large)).unwrap();
     nodes[1..3].iter().for_each(|owner| world.kill(*owner));
     world.advance(10 * SECOND);
     for number in 0..100 {
         for next in [set("a", &number.to_string()), set("c", "new"), unset("c")] {
-            change(&mut world, nodes[0], next).unwrap();
+            change_sloppily(&mut world, nodes[0], next).unwrap();
         }
     }
     let hints = world.node(nodes[3]).replica().hint_summary();

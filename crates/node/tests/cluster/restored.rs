@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use crate::lost_nodes::{lose, recover};
 use crate::recovery::{copy, from_one, put_back};
 use crate::ring_changes::{add, begin, change, join};
-use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, strict, values};
+use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, sloppy, strict, values};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "k2"];
 
@@ -58,13 +58,13 @@ fn restored_nodes_with_old_clocks_wait_for_the_member_that_knows_better() {
     world.kill(id("n1"));
     world.start(id("n1"));
     world.advance(5 * SECOND);
-    let refusal = world.put(id("n1"), "k", "lost", None, Options::default()).unwrap_err();
+    let refusal = world.put(id("n1"), "k", "lost", None, sloppy()).unwrap_err();
     assert!(refusal.to_string().contains("restored, and waits for n3"), "{refusal}");
 
     world.ahead.clear();
     world.start(id("n3"));
     world.advance(10 * SECOND);
-    world.put(id("n1"), "k", "new", None, Options::default()).unwrap();
+    world.put(id("n1"), "k", "new", None, sloppy()).unwrap();
     world.advance(20 * SECOND);
     for node in world.nodes() {
         assert_eq!(values(&world.get(node, "k", strict()).unwrap()), ["new"], "at {node}");
@@ -73,7 +73,7 @@ fn restored_nodes_with_old_clocks_wait_for_the_member_that_knows_better() {
     world.nodes().into_iter().for_each(|node| world.kill(node));
     restored.into_iter().for_each(|node| world.start(node));
     world.advance(5 * SECOND);
-    world.put(id("n1"), "k", "later", None, Options::default()).unwrap();
+    world.put(id("n1"), "k", "later", None, sloppy()).unwrap();
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_restored_node_does_not_wait_if_a_member_has_kept_running() {
     put_back(&world, id("n1"), backup);
     start_restored(&mut world, &[id("n1")]);
     world.advance(5 * SECOND);
-    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
+    world.put(id("n1"), "k", "v", None, sloppy()).unwrap();
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn an_answer_to_an_earlier_incarnation_acknowledges_nothing() {
     for request in earlier {
         let done = Message::WriteDone {
             request,
-            result: Ok(()),
+            result: Ok(Default::default()),
         };
         world.inject(owners[1], owners[0], done);
     }
@@ -199,7 +199,7 @@ fn a_fallback_at_its_hint_limit_leaves_the_hint_to_the_next() {
     owners.iter().for_each(|&owner| world.kill(owner));
     let options = Options {
         w: Some(Level::All),
-        ..within(2 * SECOND)
+        ..crate::testbed::sloppy()
     };
     let written = world.put(id("n1"), &key, "v", None, options);
     assert!(written.is_ok(), "{fallbacks:?}: {written:?}");

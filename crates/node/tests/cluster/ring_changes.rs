@@ -8,7 +8,7 @@ use annulus_coordinator::{Answer, Durability, Failure, Level, Options, Reply, Re
 use annulus_protocol::{Delta, DeltaKind, Message, PeerWrite, WireKey};
 use annulus_ring::{NodeId, Placement, Stage};
 
-use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
+use crate::testbed::{MINUTE, SECOND, World, id, sloppy, strict, values};
 
 pub(crate) const KEYS: usize = 60;
 
@@ -292,7 +292,7 @@ fn hints_for_a_node_that_leaves_go_to_the_new_owners() {
     write_all(&mut world, id("n1"), "v");
     let sloppy = Options {
         w: Some(Level::All),
-        ..Options::default()
+        ..sloppy()
     };
     for key in 0..KEYS {
         world.put(id("n1"), &format!("k{key}"), "hinted", None, sloppy).unwrap();
@@ -352,9 +352,7 @@ fn a_cancelled_change_keeps_the_writes_that_new_owners_took_for_an_old_one() {
         world.kill(id("n2"));
         world.advance(20 * SECOND);
         for key in 0..KEYS {
-            world
-                .put(id("n1"), &format!("k{key}"), "v", None, Options::default())
-                .unwrap();
+            world.put(id("n1"), &format!("k{key}"), "v", None, sloppy()).unwrap();
         }
         world.advance(5 * SECOND);
         cancel(&mut world);
@@ -380,9 +378,7 @@ fn writes_succeed_while_an_old_owner_is_away_and_a_new_one_copies() {
     assert_eq!(latest(&mut world).state, "copying");
     for node in ["n1", "n3", "n4"] {
         for key in 0..KEYS {
-            world
-                .put(id(node), &format!("k{key}"), node, None, Options::default())
-                .unwrap();
+            world.put(id(node), &format!("k{key}"), node, None, sloppy()).unwrap();
         }
     }
     world.start(id("n2"));
@@ -451,6 +447,7 @@ fn writes_of_an_old_epoch_are_refused() {
             hint_for: None,
             delta: delta.into(),
             abridged: None,
+            inquiry: None,
         });
         world.inject(owners[0], owners[1], write);
         assert_eq!(only_from(owners[1], &mut world, "k").len(), stored, "epoch {epoch}");

@@ -160,7 +160,7 @@ fn a_session_that_forgot_does_not_go_back() {
 /// While a node is away, the finished incarnations of the others stay open, and each of them adds to every context.
 #[test]
 fn headers_stay_short_however_often_nodes_restart() {
-    let mut world = World::formed(3);
+    let mut world = World::with(3, |settings| settings.is_original = true);
     world.kill(id("n3"));
     for round in 0..200 {
         let node = id(["n1", "n2"][round % 2]);

@@ -196,12 +196,22 @@ impl World {
     }
 
     pub(crate) fn list(&mut self, node: NodeId, start: &str, limit: usize) -> Result<Page, Failure> {
+        self.list_with(node, start, limit, Options::default())
+    }
+
+    pub(crate) fn list_with(
+        &mut self,
+        node: NodeId,
+        start: &str,
+        limit: usize,
+        options: Options,
+    ) -> Result<Page, Failure> {
         let list = ListRequest {
             bucket: bucket(),
             prefix: Default::default(),
             start: start.as_bytes().to_vec().into(),
             limit,
-            options: Options::default(),
+            options,
         };
         match self.ask(node, Request::List(list))? {
             Answer::Page(page) => Ok(page),
@@ -272,6 +282,13 @@ pub(crate) fn bucket() -> Bucket {
 pub(crate) fn within(timeout: Duration) -> Options {
     Options {
         timeout: Some(timeout),
+        ..Options::default()
+    }
+}
+
+pub(crate) fn sloppy() -> Options {
+    Options {
+        mode: Some(Mode::Sloppy),
         ..Options::default()
     }
 }

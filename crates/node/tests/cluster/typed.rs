@@ -8,7 +8,7 @@ use annulus_coordinator::{
 };
 use annulus_ring::{Bucket, NodeId};
 
-use crate::testbed::{MINUTE, SECOND, World, address, id, on_key, values, write};
+use crate::testbed::{MINUTE, SECOND, World, address, id, on_key, sloppy, values, write};
 
 pub(crate) fn typed(nodes: usize, conflicts: ConflictPolicy) -> World {
     let mut world = World::formed(nodes);
@@ -122,7 +122,7 @@ fn an_increment_returns_what_its_owner_has_counted() {
     world.advance(10 * SECOND);
     let alone = Options {
         w: Some(Level::One),
-        ..Options::default()
+        ..sloppy()
     };
     let hinted = world.ask(fallbacks[0], post("k", by(1), None, alone));
     assert!(

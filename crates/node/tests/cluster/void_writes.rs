@@ -8,7 +8,7 @@ use crate::lost_nodes::lose;
 use crate::recovery::{copy, from_one, put_back};
 use crate::restored::start_restored;
 use crate::ring_changes::change;
-use crate::testbed::{MINUTE, SECOND, World, id, values};
+use crate::testbed::{MINUTE, SECOND, World, id, sloppy, values};
 use crate::typed::{self, add, from_all, nodes, post, remove, shown, typed};
 
 /// Tokens for the key.
@@ -134,7 +134,7 @@ fn a_sloppy_read_takes_nothing_from_the_hints_on_an_old_disk() {
     world.advance(20 * SECOND);
     nodes[1..3].iter().for_each(|owner| world.kill(*owner));
     world.advance(10 * SECOND);
-    assert_eq!(values(&world.get(nodes[0], "k", Options::default()).unwrap()), ["old"]);
+    assert_eq!(values(&world.get(nodes[0], "k", sloppy()).unwrap()), ["old"]);
 }
 
 /// Only the first owner gets the writes, misses a ballot, and is down.

@@ -159,6 +159,7 @@ wire_enum!(Failure {
     33 => StrongFollower { bucket },
     34 => NoLeader { detail, outcome },
     35 => KeysLeftOut { bucket },
+    36 => Contended { token, latest },
 });
 
 /// The name of a request parameter. No other message field is a static string.

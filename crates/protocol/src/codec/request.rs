@@ -98,6 +98,7 @@ wire_enum!(Condition {
     0 => Match(tags),
     1 => Exists,
     2 => Absent,
+    3 => Touched(tag),
 });
 
 wire_struct!(Options {

@@ -14,7 +14,7 @@ fn omit() -> impl Strategy<Value = Omit> {
     ]
 }
 
-fn asks() -> impl Strategy<Value = Asks> {
+pub(crate) fn asks() -> impl Strategy<Value = Asks> {
     let r = || 1..=16_u8;
     prop_oneof![
         r().prop_map(|r| Asks::Object { r }),

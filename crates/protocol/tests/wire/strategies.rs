@@ -13,8 +13,8 @@ use annulus_coordinator::{
 use annulus_membership::Witnessed;
 use annulus_protocol::{
     BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer,
-    Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Refusal, RequestId,
-    StreamWant, Want, WireKey, WriteIdentity,
+    Inquiry, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Refusal, RequestId,
+    StreamWant, Testimony, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Key, MAX_PARTITIONS, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -295,6 +295,7 @@ pub(crate) fn condition() -> impl Strategy<Value = Condition> {
         vec(any::<u128>(), 0..3).prop_map(Condition::Match),
         Just(Condition::Exists),
         Just(Condition::Absent),
+        any::<u128>().prop_map(Condition::Touched),
     ]
 }
 
@@ -396,6 +397,7 @@ pub(crate) fn failure() -> impl Strategy<Value = Failure> {
         }),
         text().prop_map(|reason| Failure::NotReady { reason }),
         timestamp().prop_map(|latest| Failure::StampBehind { latest }),
+        ("[a-z]{0,9}", timestamp()).prop_map(|(token, latest)| Failure::Contended { token, latest }),
         text().prop_map(|detail| Failure::StorageUnavailable { detail }),
         text().prop_map(|detail| Failure::Overloaded { detail }),
         text().prop_map(|detail| Failure::Damaged { detail }),
@@ -497,9 +499,11 @@ pub(crate) fn result<T: Clone + std::fmt::Debug>(
 }
 
 fn peer_write() -> impl Strategy<Value = PeerWrite> {
-    let stored = (delta(), option::of(object()));
+    let inquiry = (crate::reads::asks(), vec(dot(), 0..3)).prop_map(|(read, checked)| Inquiry { read, checked });
+    let stored = (delta(), option::of(object()), option::of(inquiry));
     (number(), instant(), number(), durability(), option::of(node()), stored).prop_map(
-        |(request, deadline, epoch, durability, hint_for, (delta, whole))| PeerWrite {
+        |(request, deadline, epoch, durability, hint_for, (delta, whole, inquiry))| PeerWrite {
+            inquiry,
             request,
             deadline,
             epoch,
@@ -509,6 +513,11 @@ fn peer_write() -> impl Strategy<Value = PeerWrite> {
             abridged: whole.map(|whole| Abridged::of(&whole).into()),
         },
     )
+}
+
+fn testimony() -> impl Strategy<Value = Testimony> {
+    (any::<bool>(), option::of(object().prop_map(Box::new)))
+        .prop_map(|(is_witness, missed)| Testimony { is_witness, missed })
 }
 
 fn data() -> impl Strategy<Value = Message> {
@@ -522,7 +531,7 @@ fn data() -> impl Strategy<Value = Message> {
         (number(), bucket(), rank()).prop_map(|(request, bucket, rank)| Message::Hold { request, bucket, rank }),
         (bucket(), rank()).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
         (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
-        (number(), result(Just(()))).prop_map(|(request, result)| Message::WriteDone { request, result }),
+        (number(), result(testimony())).prop_map(|(request, result)| Message::WriteDone { request, result }),
         crate::reads::message(),
         vec(hint_offer(), 0..3).prop_map(|offers| Message::HintsWait { offers }),
         vec(number(), 0..5).prop_map(|sequences| Message::HintsWanted { sequences }),

@@ -39,6 +39,15 @@ pub enum DirectoryError {
         /// The cluster that this node belongs to.
         asked: String,
     },
+    /// It is a copy that cannot count as moved.
+    #[error(
+        "the data directory {path} was copied from a node that had not stopped cleanly, so it may lack writes; start without --moved, and the \
+         other nodes refill it"
+    )]
+    NotStopped {
+        /// The directory.
+        path: PathBuf,
+    },
     /// It was written by a newer version.
     #[error(
         "the data directory {path} has format {found}, but this version of annulus reads only formats \

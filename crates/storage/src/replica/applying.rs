@@ -29,6 +29,8 @@ pub struct Applied {
     pub changed: bool,
     /// Whether the partition's clock gained a dot.
     pub new_dots: bool,
+    /// Whether the object keeps a version that the delta lacks.
+    pub has_others: bool,
 }
 
 impl Applied {
@@ -153,8 +155,13 @@ impl<E: Engine> Replica<E> {
             self.note_real_removals(brought, deleted, sender);
         }
         let new_dots = self.incorporate(address.partition, [brought]);
+        let has_others = joined.dots().any(|dot| !dots.contains(dot));
         let changed = self.stage_object(address.partition, &key, before, joined);
-        Ok(Applied { changed, new_dots })
+        Ok(Applied {
+            changed,
+            new_dots,
+            has_others,
+        })
     }
 
     /// Whether all of these dots belong to closed actors. Such a write is incorporated already, or never happened and must not

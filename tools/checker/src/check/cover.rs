@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Answers;
 use super::key::{Acknowledged, KeyHistory, Read, Write};
-use crate::history::Counted;
+use crate::history::{Counted, Replaces};
 
 /// An acknowledged write that must have replaced a value.
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ pub(super) fn by_context<'a>(key: &KeyHistory<'a>) -> Vec<Covers<'a>> {
     for (place, write) in key.writes.iter().enumerate() {
         let Some(acknowledged) = write.lasting() else { continue };
         for value in write.names().iter().filter(|&&value| value != write.number()) {
-            if let Some(of) = key.write_of(*value) {
+            if let Some(of) = key.write_of(*value).filter(|of| !key.writes[*of].may_return) {
                 covers[of].add(Cover {
                     place,
                     write: acknowledged,
@@ -72,10 +72,15 @@ pub(super) fn by_context<'a>(key: &KeyHistory<'a>) -> Vec<Covers<'a>> {
 /// - If it asked others, the write must have begun later than the value was acknowledged, by more than clocks may differ. The reason
 ///   is that a delete leaves values with a later timestamp after a failover. An owner that has the value gives the delete a later
 ///   timestamp, but another node may not.
+/// - If a majority has said what the write had missed, clocks do not matter. But an owner cannot name a value that a delete has removed there.
 pub(super) fn by_coordinator<'a>(key: &KeyHistory<'a>) -> Vec<Covers<'a>> {
     let mut covers = vec![Covers::default(); key.writes.len()];
     let asked: BTreeSet<Asked<'a>> = key.writes.iter().map(Asked::by).collect();
     for asked in asked {
+        by_informed_coordinator(key, asked, &mut covers);
+    }
+    let witnesses: BTreeSet<Asked<'a>> = key.writes.iter().filter_map(Asked::witnesses_of).collect();
+    for asked in witnesses {
         by_informed_coordinator(key, asked, &mut covers);
     }
     covers
@@ -88,6 +93,8 @@ enum Asked<'a> {
     Nobody,
     /// So many owners of those that the write counted, itself included, and how many there are.
     Owners(u8, u8, &'a Counted),
+    /// The same, but they have answered when they stored the write.
+    Witnesses(u8, u8, &'a Counted),
 }
 
 impl<'a> Asked<'a> {
@@ -101,12 +108,24 @@ impl<'a> Asked<'a> {
         }
     }
 
+    fn witnesses_of(write: &Write<'a>) -> Option<Asked<'a>> {
+        let Answers { owners, n, counted } = write.acknowledged?.answers;
+        let has_witnesses = *write.replaces == Replaces::Earlier && write.is_put && owners > n / 2;
+        has_witnesses.then_some(Asked::Witnesses(n / 2 + 1, n, counted))
+    }
+
+    fn is_by(self, write: &Write<'a>) -> bool {
+        Asked::by(write) == self || Asked::witnesses_of(write) == Some(self)
+    }
+
     /// Whether one of them must have stored a write.
     fn must_know(self, stored: Answers<'_>) -> bool {
         match self {
             // The coordinator may be in any region.
             Asked::Nobody => stored.owners >= stored.n && *stored.counted == Counted::All,
-            Asked::Owners(owners, n, counted) => Answers { owners, n, counted }.meet(stored),
+            Asked::Owners(owners, n, counted) | Asked::Witnesses(owners, n, counted) => {
+                Answers { owners, n, counted }.meet(stored)
+            }
         }
     }
 }
@@ -119,14 +138,14 @@ fn by_informed_coordinator<'a>(key: &KeyHistory<'a>, asked: Asked<'a>, covers: &
             let is_owner = owners.contains(write.operation.node.as_str()) && write.start_us() >= key.owners_since_us;
             is_owner && !has_fallbacks(write)
         }
-        Asked::Owners(..) => true,
+        Asked::Owners(..) | Asked::Witnesses(..) => true,
     };
     let margin_us = match asked {
-        Asked::Nobody => 0,
+        Asked::Nobody | Asked::Witnesses(..) => 0,
         Asked::Owners(..) => key.skew_us,
     };
     let mut writes: Vec<(u64, Cover<'a>)> = places(key)
-        .filter(|(_, write)| Asked::by(write) == asked && key.replaces_known(write) && is_informed(write))
+        .filter(|(_, write)| asked.is_by(write) && key.replaces_known(write) && is_informed(write))
         .filter_map(|(place, write)| {
             let cover = Cover {
                 place,
@@ -151,8 +170,25 @@ fn by_informed_coordinator<'a>(key: &KeyHistory<'a>, asked: Asked<'a>, covers: &
         while let Some((_, cover)) = writes.pop_if(|&mut (start, _)| start > at_us) {
             later.add(cover);
         }
-        later.0.iter().for_each(|cover| covers[value].add(*cover));
+        let until_us = match asked {
+            Asked::Witnesses(..) if !later.0.is_empty() => first_delete_of(key, &key.writes[value]),
+            _ => u64::MAX,
+        };
+        let in_time = later.0.iter().filter(|cover| cover.write.at_us < until_us);
+        in_time.for_each(|cover| covers[value].add(*cover));
     }
+}
+
+/// From when a delete may have removed a value at some owner.
+fn first_delete_of(key: &KeyHistory<'_>, value: &Write<'_>) -> u64 {
+    let may_remove =
+        |write: &&Write<'_>| !write.is_put && write.may_be_done() && write.begins_by_us() >= value.start_us();
+    key.writes
+        .iter()
+        .filter(may_remove)
+        .map(Write::start_us)
+        .min()
+        .unwrap_or(u64::MAX)
 }
 
 fn places<'k, 'a>(key: &'k KeyHistory<'a>) -> impl Iterator<Item = (usize, &'k Write<'a>)> {

@@ -1,6 +1,6 @@
 //! The history of one key: its writes and what reads returned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answers, Promises};
 use crate::history::{Action, Bucket, Conflicts, Final, History, Operation, Outcome, Replaces};
@@ -16,6 +16,8 @@ pub(super) struct KeyHistory<'a> {
     pub(super) writes: Vec<Write<'a>>,
     /// Sorted by start time.
     pub(super) reads: Vec<Read<'a>>,
+    /// The listings that have named the key. Their values are not known.
+    pub(super) listings: Vec<Read<'a>>,
     /// The operations of each session, in the order in which they were sent.
     pub(super) sessions: BTreeMap<u64, Vec<&'a Operation>>,
 }
@@ -28,6 +30,10 @@ pub(super) struct Write<'a> {
     /// How many owners were asked what the write replaces, the coordinator included.
     pub(super) asked: u8,
     pub(super) acknowledged: Option<Acknowledged<'a>>,
+    /// Whether its value may have two versions, of which the second replaces the first.
+    pub(super) may_be_twice: bool,
+    /// Whether a read may have shown the first of them. A write with that read's context leaves the second.
+    pub(super) may_return: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -66,6 +72,7 @@ impl<'a> KeyHistory<'a> {
             let key = keys.entry(&operation.key).or_insert_with(|| empty(&operation.key));
             key.writes.extend(Write::of(operation));
             key.reads.extend(Read::of_operation(operation));
+            key.listings.extend(Read::of_listing(operation));
             if let Some(session) = operation.session {
                 key.sessions.entry(session).or_default().push(operation);
             }
@@ -79,6 +86,7 @@ impl<'a> KeyHistory<'a> {
             key.writes.sort_by_key(|write| write.number());
             key.writes.dedup_by_key(|write| write.number());
             key.reads.sort_by_key(|read| (read.start_us, read.end_us));
+            key.note_stored_twice(history.stored_twice.as_ref());
             for operations in key.sessions.values_mut() {
                 operations.sort_by_key(|operation| (operation.start_us, operation.number));
             }
@@ -95,7 +103,24 @@ impl<'a> KeyHistory<'a> {
             owners_since_us: promises.owners_since_us(),
             writes: Vec::new(),
             reads: Vec::new(),
+            listings: Vec::new(),
             sessions: BTreeMap::new(),
+        }
+    }
+
+    fn note_stored_twice(&mut self, known: Option<&BTreeSet<u64>>) {
+        for write in &mut self.writes {
+            write.may_be_twice =
+                *write.replaces == Replaces::Earlier && known.is_none_or(|known| known.contains(&write.number()));
+        }
+        for read in &self.reads {
+            for value in &read.values {
+                if let Some(place) = self.write_of(*value) {
+                    let write = &mut self.writes[place];
+                    let has_second = read.is_final() || write.lasting().is_some_and(|write| read.must_know(write));
+                    write.may_return |= write.may_be_twice && !has_second;
+                }
+            }
         }
     }
 
@@ -113,12 +138,12 @@ impl<'a> KeyHistory<'a> {
 
     /// Whether a write can replace values that its context does not contain.
     pub(super) fn replaces_unseen(&self, write: &Write<'_>) -> bool {
-        self.conflicts != Conflicts::Siblings || *write.replaces == Replaces::Known
+        self.conflicts != Conflicts::Siblings || write.is_blind()
     }
 
     /// Whether a write replaces all values that its coordinator knows.
     pub(super) fn replaces_known(&self, write: &Write<'_>) -> bool {
-        self.conflicts == Conflicts::Lww || *write.replaces == Replaces::Known
+        self.conflicts == Conflicts::Lww || write.is_blind()
     }
 
     /// The earliest time at which the value may be expired on some node.
@@ -163,6 +188,8 @@ impl<'a> Write<'a> {
             durable,
             asked,
             acknowledged,
+            may_be_twice: false,
+            may_return: false,
         })
     }
 
@@ -196,9 +223,14 @@ impl<'a> Write<'a> {
     /// The values in the write's context, which it replaces.
     pub(super) fn names(&self) -> &'a [u64] {
         match self.replaces {
-            Replaces::Shown(values) => values,
-            Replaces::Known => &[],
+            Replaces::Shown(values) | Replaces::Matched(values) => values,
+            Replaces::Known | Replaces::Earlier => &[],
         }
+    }
+
+    /// Whether it had neither a context nor a condition.
+    pub(super) fn is_blind(&self) -> bool {
+        matches!(self.replaces, Replaces::Known | Replaces::Earlier)
     }
 }
 
@@ -208,17 +240,29 @@ impl<'a> Read<'a> {
         else {
             return None;
         };
+        Some(Read::of_answer(operation, strict, (*answered, *n), values))
+    }
+
+    fn of_listing(operation: &'a Operation) -> Option<Read<'a>> {
+        let (&Action::Get { strict }, &Outcome::Listed { answered, n }) = (&operation.action, &operation.outcome)
+        else {
+            return None;
+        };
+        Some(Read::of_answer(operation, strict, (answered, n), &[]))
+    }
+
+    fn of_answer(operation: &'a Operation, strict: bool, (answered, n): (u8, u8), values: &[u64]) -> Read<'a> {
         let source = Source::Read {
             operation,
             strict,
-            answered: *answered,
-            n: *n,
+            answered,
+            n,
         };
         let end_us = operation
             .end_us
             .unwrap_or(operation.deadline_us)
             .max(operation.start_us);
-        Some(Read::new(source, (operation.start_us, end_us), values))
+        Read::new(source, (operation.start_us, end_us), values)
     }
 
     fn of_final(last: &'a Final) -> Read<'a> {

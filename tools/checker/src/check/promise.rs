@@ -20,25 +20,27 @@ pub enum Promise {
     Resurrected,
     /// A value does not come back after a later acknowledged write whose coordinator must have known it. This applies
     /// to writes that replace everything their coordinator knows: those without a context, and all writes in an `lww`
-    /// bucket.
+    /// bucket. A strict write without a context must know what a majority had.
     ///
     /// This does not hold if a node lost its disk or started with an old copy. Such a node may coordinate the write without
     /// knowing the value, and then does not replace it.
     Outlived,
     /// An acknowledged value is still there at the end, unless another write may have replaced it.
     Lost,
-    /// A strict read sees every acknowledged write whose quorum it overlaps.
+    /// A strict read or listing sees every acknowledged write whose quorum it overlaps.
     Stale,
     /// At the end all owners return the same values.
     Diverged,
     /// A session sees its own acknowledged writes, or values that may have replaced them. A value that it saw replaced does not
     /// come back.
     Session,
+    /// Of the conditional writes that replace the same value, or the same absence, at most one succeeds.
+    Winners,
 }
 
 impl Promise {
     /// All promises.
-    pub const ALL: [Promise; 10] = [
+    pub const ALL: [Promise; 11] = [
         Promise::MadeUp,
         Promise::Never,
         Promise::Expired,
@@ -49,6 +51,7 @@ impl Promise {
         Promise::Stale,
         Promise::Diverged,
         Promise::Session,
+        Promise::Winners,
     ];
 
     /// The short name that reports use. It describes the violation.
@@ -64,6 +67,7 @@ impl Promise {
             Promise::Stale => "stale",
             Promise::Diverged => "diverged",
             Promise::Session => "session",
+            Promise::Winners => "winners",
         }
     }
 

@@ -44,6 +44,30 @@ pub(super) fn check(found: &mut Found<'_>) {
             }
         }
     }
+    check_listings(found, &covers);
+}
+
+/// Reports the first listing that names the key although none of its values can be there.
+fn check_listings(found: &mut Found<'_>, covers: &[(Promise, Vec<Covers<'_>>)]) {
+    let key = found.key;
+    let may_see = |listing: &Read<'_>, place: usize| {
+        let write = &key.writes[place];
+        let mut held = covers.iter().filter(|(promise, _)| found.holds(*promise));
+        write.is_put
+            && write.may_be_done()
+            && write.start_us() <= listing.end_us
+            && listing.start_us <= key.expired_us(write)
+            && !held.any(|(_, covers)| covers[place].known_to(listing).is_some())
+    };
+    let is_wrong = |listing: &&Read<'_>| !(0..key.writes.len()).any(|place| may_see(listing, place));
+    if let Some(listing) = key.listings.iter().find(is_wrong) {
+        let detail = format!(
+            "the listing {} that began at {} names the key, but all its values were deleted before, or have expired",
+            listing.number().unwrap_or_default(),
+            at(listing.start_us)
+        );
+        found.report(Promise::Stale, None, &[listing.number()], detail);
+    }
 }
 
 fn report_several_values(found: &mut Found<'_>, read: &Read<'_>) {
@@ -103,7 +127,9 @@ fn check_together(found: &mut Found<'_>, read: &Read<'_>, place: usize, first: &
     let write = &key.writes[place];
     for &value in write.names() {
         let is_beside = value != write.number() && read.shows(value);
-        if let Some(of) = key.write_of(value).filter(|_| is_beside)
+        if let Some(of) = key
+            .write_of(value)
+            .filter(|of| is_beside && !key.writes[*of].may_return)
             && first(Promise::Together, value)
         {
             let detail = format!(

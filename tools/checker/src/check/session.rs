@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Conflicts, Operation, Outcome, Replaces};
+use crate::history::{Conflicts, Operation, Outcome};
 
 use super::gone::gone_from;
 use super::key::{Read, Write};
@@ -55,8 +55,7 @@ impl<'a> Seen<'a> {
         if write.acknowledged.is_none() {
             return;
         }
-        let is_blind = *write.replaces == Replaces::Known;
-        let replaces = |value: &u64| *value != write.number() && (is_blind || write.names().contains(value));
+        let replaces = |value: &u64| *value != write.number() && (write.is_blind() || write.names().contains(value));
         let gone = self.there.iter().copied().filter(replaces).collect();
         self.mark_replaced(gone, write.operation);
         if write.is_put && !self.replaced.contains_key(&write.number()) {
@@ -93,7 +92,11 @@ impl<'a> Seen<'a> {
             )
         });
         let back = read.values.iter().filter_map(|value| {
-            let by = self.replaced.get(value)?;
+            let may_return = found
+                .key
+                .write_of(*value)
+                .is_some_and(|place| found.key.writes[place].may_return);
+            let by = self.replaced.get(value).filter(|_| !may_return)?;
             let request = by.number;
             let what = match by.outcome {
                 Outcome::Read { .. } => format!("no longer saw value {value} in its read {request}"),

@@ -34,7 +34,7 @@ fn node() -> impl Strategy<Value = String> {
 }
 
 fn replaces() -> impl Strategy<Value = Replaces> {
-    prop_oneof![1 => Just(Replaces::Known), 3 => values().prop_map(Replaces::Shown)]
+    prop_oneof![1 => Just(Replaces::Known), 1 => Just(Replaces::Earlier), 2 => values().prop_map(Replaces::Shown), 3 => values().prop_map(Replaces::Matched)]
 }
 
 fn write_outcome() -> impl Strategy<Value = Outcome> {

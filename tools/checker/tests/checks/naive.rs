@@ -43,8 +43,13 @@ fn is_put(write: &Operation) -> bool {
     matches!(write.action, Action::Put { .. })
 }
 
+fn is_blind(write: &Operation) -> bool {
+    matches!(replaces(write), Replaces::Known | Replaces::Earlier)
+}
+
 fn names(write: &Operation, value: u64) -> bool {
-    matches!(replaces(write), Replaces::Shown(values) if values.contains(&value)) && write.number != value
+    matches!(replaces(write), Replaces::Shown(values) | Replaces::Matched(values) if values.contains(&value))
+        && write.number != value
 }
 
 /// Whether some owner must have answered both: so many of so many, in which region.
@@ -138,7 +143,7 @@ impl Key<'_> {
     }
 
     fn replaces_all(&self, write: &Operation) -> bool {
-        self.lww || *replaces(write) == Replaces::Known
+        self.lww || is_blind(write)
     }
 
     fn may_be_expired(&self, write: &Operation, at: u64) -> bool {
@@ -187,6 +192,56 @@ impl Key<'_> {
             && (asked > 1 || is_owner && no_fallbacks)
     }
 
+    /// Whether a witness of `by` must have had `write`.
+    fn surely_witnessed(&self, write: &Operation, by: &Operation) -> bool {
+        let (Some((at, owners, n)), Some((end, answered, of))) = (acknowledged(write), acknowledged(by)) else {
+            return false;
+        };
+        let may_hide = |other: &&Operation| {
+            !is_put(other)
+                && other.outcome != Outcome::Nothing
+                && latest_begin(other).max(other.start_us) >= write.start_us
+                && other.start_us <= end
+        };
+        is_put(by)
+            && *replaces(by) == Replaces::Earlier
+            && 2 * answered > of
+            && by.start_us > at
+            && meet((of / 2 + 1, of, &by.counted), (owners, n, &write.counted))
+            && !self.writes.iter().any(may_hide)
+    }
+
+    /// Whether a client may have seen the first of two versions of this value.
+    fn may_return(&self, write: &Operation) -> bool {
+        let is_early = |seen: &Seen| {
+            seen.node_at_end.is_none() && seen.values.contains(&write.number) && !self.must_know(seen, write)
+        };
+        *replaces(write) == Replaces::Earlier && self.seen.iter().any(is_early)
+    }
+
+    /// Whether two conditional writes have replaced this value, or this absence.
+    fn has_two_winners(&self, value: Option<u64>) -> bool {
+        let wins = |write: &&&Operation| {
+            let is_about = |values: &[u64]| value.map_or(values.is_empty(), |value| values.contains(&value));
+            acknowledged(write).is_some() && matches!(replaces(write), Replaces::Matched(values) if is_about(values))
+        };
+        let are_rivals = |one: &Operation, other: &Operation| {
+            let (from, to) = (
+                one.start_us.min(other.start_us),
+                latest_begin(one).max(latest_begin(other)),
+            );
+            let deletes = |write: &&Operation| {
+                !is_put(write)
+                    && write.outcome != Outcome::Nothing
+                    && write.start_us <= to
+                    && latest_begin(write).max(write.start_us) >= from
+            };
+            one.number != other.number && (value.is_some() || self.ttl.is_none() && !self.writes.iter().any(deletes))
+        };
+        let winners = || self.writes.iter().filter(wins);
+        winners().any(|one| winners().any(|other| are_rivals(one, other)))
+    }
+
     fn is_broken(&self, promise: Promise, value: u64) -> bool {
         let shown = || self.seen.iter().filter(|seen| seen.values.contains(&value));
         let write = self.write(value);
@@ -207,12 +262,18 @@ impl Key<'_> {
                 write.outcome != Outcome::Nothing
                     && shown().any(|seen| latest_begin(write).max(write.start_us) + ttl + self.skew < seen.from)
             }),
+            (Promise::Together | Promise::Resurrected, Some(write)) if self.may_return(write) => false,
             (Promise::Together, Some(_)) => shown().any(|seen| {
                 let others = seen.values.iter().filter_map(|&other| self.write(other));
                 others.into_iter().any(|other| names(other, value))
             }),
             (Promise::Resurrected, Some(_)) => replaced(&|by| names(by, value)),
-            (Promise::Outlived, Some(write)) => replaced(&|by| self.surely_replaced_unseen(write, by)),
+            (Promise::Outlived, Some(write)) => {
+                replaced(&|by| self.surely_replaced_unseen(write, by) || self.surely_witnessed(write, by))
+            }
+            (Promise::Winners, Some(write)) => {
+                *replaces(write) != Replaces::Earlier && self.has_two_winners(Some(value))
+            }
             (Promise::Lost, Some(write)) => {
                 let finals = || self.seen.iter().filter(|seen| seen.node_at_end.is_some());
                 let must = |seen: &Seen| self.must_know(seen, write) && !self.may_be_gone(write, seen.from);
@@ -240,7 +301,7 @@ impl Key<'_> {
         let writes = |by: &Operation| !matches!(by.action, Action::Get { .. }) && is_told(by);
         let ends = |by: &Operation| {
             if writes(by) {
-                by.number != value && (*replaces(by) == Replaces::Known || names(by, value))
+                by.number != value && (is_blind(by) || names(by, value))
             } else {
                 shows(by) == Some(false)
             }
@@ -259,7 +320,7 @@ impl Key<'_> {
                 let known_gone = first.is_some_and(|first| before[first..].iter().any(|by| ends(by)));
                 let own = before.iter().any(|by| by.number == value && writes(by));
                 match shows(all[last]) {
-                    Some(true) => known_gone,
+                    Some(true) => known_gone && !self.may_return(write),
                     Some(false) => {
                         let to = all[last]
                             .end_us
@@ -294,6 +355,9 @@ fn naive(history: &History, skew: u64) -> BTreeSet<Verdict> {
         for promise in Promise::ALL {
             let broken = (0..100).filter(|&value| key.is_broken(promise, value));
             verdicts.extend(broken.map(|value| (promise, name.clone(), Some(value))));
+        }
+        if key.has_two_winners(None) {
+            verdicts.insert((Promise::Winners, name.clone(), None));
         }
         if key.has_diverged() {
             verdicts.insert((Promise::Diverged, name.clone(), None));

@@ -366,3 +366,56 @@ fn replaced_values_do_not_come_back_in_a_session() {
     none(replaced(delete(3, (21, 30), KNOWN).within(1).but(Outcome::Unknown)));
     none(replaced(delete(3, (21, 30), shown(&[])).by(1, 0).within(1)));
 }
+
+#[test]
+fn a_strict_write_replaces_what_a_majority_had() {
+    let first = || put(1, (0, 5), KNOWN);
+    let both = || get(3, (30, 40), &[1, 2]);
+    one(
+        script([first(), put(2, (10, 20), Replaces::Earlier), both()]),
+        Promise::Outlived,
+        1,
+    );
+    none(script([first(), put(2, (4, 20), Replaces::Earlier), both()]));
+    none(script([first().by(1, 1), put(2, (10, 20), Replaces::Earlier), both()]));
+}
+
+#[test]
+fn only_a_value_that_was_read_during_its_write_may_return() {
+    let steps = |read_at| {
+        script([
+            put(1, (0, 20), Replaces::Earlier),
+            get(2, (read_at, 22), &[1]),
+            delete(3, (23, 25), shown(&[1])),
+            get(4, (30, 40), &[1]),
+        ])
+    };
+    none(steps(10));
+    one(steps(21), Promise::Resurrected, 1);
+    let mut stored_once = steps(10);
+    stored_once.0.stored_twice = Some([].into());
+    one(stored_once, Promise::Resurrected, 1);
+}
+
+#[test]
+fn a_condition_has_one_winner() {
+    let matched = |number, values: &[u64]| put(number, (10, 20), Replaces::Matched(values.to_vec()));
+    one(script([matched(1, &[]), matched(2, &[])]), Promise::Winners, None);
+    none(script([matched(1, &[]), matched(2, &[]).but(Outcome::Unknown)]));
+    none(script([matched(1, &[]), matched(2, &[]), delete(3, (12, 15), KNOWN)]));
+    one(
+        script([put(1, (0, 5), KNOWN), matched(2, &[1]), matched(3, &[1])]),
+        Promise::Winners,
+        1,
+    );
+}
+
+#[test]
+fn a_listing_names_no_deleted_key() {
+    let steps = |listed_at| {
+        let listing = get(3, (listed_at, 40), &[]).but(Outcome::Listed { answered: 2, n: 3 });
+        script([put(1, (0, 5), KNOWN), delete(2, (10, 20), shown(&[1])), listing])
+    };
+    none(steps(15));
+    one(steps(30), Promise::Stale, None);
+}

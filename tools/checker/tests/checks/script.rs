@@ -78,7 +78,7 @@ impl Step {
             Outcome::Written {
                 answered, fallbacks, ..
             } => (*answered, *fallbacks) = (owners + others, others),
-            Outcome::Read { answered, .. } => *answered = owners,
+            Outcome::Read { answered, .. } | Outcome::Listed { answered, .. } => *answered = owners,
             Outcome::Nothing | Outcome::Unknown => {}
         }
         self

@@ -167,7 +167,7 @@ impl Store {
         let shown = match &outcome {
             Outcome::Read { values, .. } => Some(values.clone()),
             Outcome::Written { .. } => Some(value.iter().map(|&(value, _)| value).collect()),
-            Outcome::Nothing | Outcome::Unknown => None,
+            Outcome::Listed { .. } | Outcome::Nothing | Outcome::Unknown => None,
         };
         let answers = self.answers.entry(key.clone()).or_default();
         answers.extend(shown.map(|shown| (end_us, shown)));

@@ -1,17 +1,21 @@
 //! Checks that no dot is used for two writes in one partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::Dot;
 use annulus_protocol::{Delta, WireKey};
 use annulus_ring::{Layout, Placement};
 use annulus_storage::MAX_COUNTER;
 
+use crate::clients::read_value;
+
 /// A write that was sent.
 #[derive(Debug)]
 struct Sent {
     at: WireKey,
     content: u64,
+    /// The number of the client's write.
+    number: u64,
     /// The smallest [`annulus_protocol::WireKey::divisions`] with which it was sent.
     divisions: u8,
 }
@@ -27,6 +31,14 @@ pub(crate) struct Dots {
 impl Dots {
     pub(crate) fn note_layout(&mut self, layout: &Layout) {
         self.layouts.insert(layout.partitions().divisions(), layout.clone());
+    }
+
+    /// The clients' values that were sent under more than one dot.
+    pub(crate) fn stored_twice(&self) -> BTreeSet<u64> {
+        let mut values = BTreeSet::new();
+        let sent = self.seen.values().flatten();
+        let again = sent.filter(|sent| !values.insert((&sent.at.bucket, &sent.at.key, sent.number)));
+        again.map(|sent| sent.number).collect()
     }
 
     /// # Errors
@@ -59,6 +71,7 @@ impl Dots {
                 seen.push(Sent {
                     at: delta.at.clone(),
                     content,
+                    number: read_value(&version.value),
                     divisions,
                 });
             }

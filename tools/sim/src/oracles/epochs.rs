@@ -67,7 +67,7 @@ impl Epochs {
     /// If it answers an outdated request as if its sender had asked the right owners.
     pub(crate) fn sent(&mut self, (from, to): (usize, usize), message: &Message) -> Result<(), String> {
         let (request, counts) = match message {
-            Message::WriteDone { request, result } => (request, matches!(result, Ok(()) | Err(Refusal::HandedOver))),
+            Message::WriteDone { request, result } => (request, matches!(result, Ok(_) | Err(Refusal::HandedOver))),
             Message::ReadDone { request, result } => (request, result.is_ok()),
             Message::Listed { request, result, .. } => (request, result.is_ok()),
             _ => return Ok(()),

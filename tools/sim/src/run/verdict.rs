@@ -40,6 +40,7 @@ impl Run<'_> {
         self.clients.give_up(self.world.now);
         history.operations = std::mem::take(&mut self.clients.operations);
         self.report.count_operations(&history.operations);
+        history.stored_twice = Some(self.world.watch.dots.stored_twice());
         history.finals = std::mem::take(&mut self.finals);
         let promises = self.promises();
         let token_key = self.world.token_key();

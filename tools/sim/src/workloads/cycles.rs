@@ -1,6 +1,6 @@
 //! Each client writes a key and deletes it again, with `w=1` and `r=all`. A read must see writes that only one owner has.
 
-use annulus_coordinator::{Level, Options};
+use annulus_coordinator::{Level, Mode, Options};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -32,6 +32,7 @@ impl Workload for Cycles {
         let options = Options {
             r: Some(Level::All),
             w: Some(Level::One),
+            mode: Some(Mode::Sloppy),
             ..Options::default()
         };
         vec![Call { key, ask, options }]

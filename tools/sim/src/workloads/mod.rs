@@ -188,7 +188,7 @@ impl Seen<'_> {
             is_stale: false,
             r,
             w,
-            mode: *[None, None, Some(Mode::Strict), Some(Mode::Sloppy)]
+            mode: *[None, None, Some(Mode::Sloppy), Some(Mode::Sloppy)]
                 .choose(rng)
                 .unwrap_or(&None),
             durability: rng.random_bool(0.05).then_some(Durability::Memory),

@@ -1,6 +1,6 @@
-//! Clients that know nothing about contexts. Each has its own keys, and stores, reads and deletes them with strict quorums.
+//! Clients that know nothing about contexts. Each has its own keys, and stores, reads and deletes them without options.
 
-use annulus_coordinator::{Mode, Options};
+use annulus_coordinator::Options;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -18,16 +18,13 @@ impl Workload for OwnKeys {
         let has_value = seen.mine(&key).is_some_and(|sight| !sight.values.is_empty());
         let ask = match rng.random_range(0..100) {
             0..40 => Ask::Get,
-            _ if has_value => Ask::Delete { with: With::Nothing },
+            40..60 if has_value => Ask::Delete { with: With::Nothing },
             _ => Ask::Put {
                 bytes: 0,
                 with: With::Nothing,
             },
         };
-        let options = Options {
-            mode: Some(Mode::Strict),
-            ..Options::default()
-        };
+        let options = Options::default();
         vec![Call { key, ask, options }]
     }
 }

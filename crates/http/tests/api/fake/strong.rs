@@ -99,6 +99,7 @@ impl Strong {
             let holds = match &line.condition {
                 None => true,
                 Some(Condition::Absent) => revision.is_none(),
+                Some(Condition::Touched(_)) => unreachable!("a strong bucket has an action for that"),
                 Some(Condition::Exists) => revision.is_some(),
                 Some(Condition::Match(etags)) => revision.is_some_and(|revision| etags.contains(&revision.into())),
             };

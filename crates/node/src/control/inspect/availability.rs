@@ -141,7 +141,7 @@ pub(super) fn own_copies(control: &Control<'_>) -> CopiesReport {
         .filter_map(|partition| {
             let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
             let up_to = |counted| {
-                let counts = |required: &u8| store.has_caught_up_with(cluster, partition, *required, counted);
+                let counts = |required: &u8| store.counts_in_read(cluster, partition, *required, counted);
                 (1..=owners).take_while(counts).last().unwrap_or(0)
             };
             let copy = ImpairedCopy {

@@ -25,6 +25,7 @@ use crate::data::request::key::has_what_was_forgotten;
 use crate::data::request::options::{Expiry, ResolvedOptions};
 use crate::data::request::read::{NewRead, Then, etag_of};
 use crate::data::request::sending::AbridgedChange;
+use crate::data::request::testimony::Promise;
 use crate::data::request::write::{PreparedWrite, WritePlan, known_of_key, plan_write, stamp_write};
 use crate::data::store::Store;
 use crate::requester::Requester;
@@ -113,7 +114,7 @@ impl Requests {
             return Ok(());
         }
         let known = known.join(change.found.unwrap_or_default());
-        let mut before = Cow::Borrowed(&known);
+        let (mut before, mut promise) = (Cow::Borrowed(&known), None);
         if let Change::Replace(replacement) = &change.change {
             let live = cx.catalog.without_expired(cluster, &address.bucket, &known);
             let etag = etag_of(&live.shown(cluster.wall_millis(), options.policy));
@@ -121,6 +122,13 @@ impl Requests {
             let has_unseen = |seen: &CausalContext| live.dots().any(|dot| !seen.contains(dot));
             if etag != replacement.etag || change.context.as_ref().is_some_and(has_unseen) {
                 return Err(Failure::ConditionFailed { etag, region: None });
+            }
+            if options.has_majority(cluster, address.partition) {
+                let current = live
+                    .versions()
+                    .iter()
+                    .filter(|(_, version)| !version.is_expired(cluster.wall_millis()));
+                promise = Some(Promise::OnlyWinner(current.map(|(dot, _)| *dot).collect()));
             }
             if !is_reset {
                 before = live;
@@ -192,6 +200,8 @@ impl Requests {
             count,
             seen,
             merged: None,
+            promise,
+            is_forwarded: false,
         };
         self.start_write_round(cx, requester, plan, write, &options)
     }

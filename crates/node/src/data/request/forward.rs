@@ -445,7 +445,12 @@ impl Requests {
             // The client's next write through this node must be later than what it is shown.
             cx.store.observe(cx.cluster, &found.versions);
         }
-        self.reply(cx, task.requester, reply);
+        match reply {
+            Err(Failure::Contended { token, latest }) if !work.request.operation.is_conditional() => {
+                self.write_again(cx, (task.requester, task.deadline), task.work.request, (token, latest));
+            }
+            reply => self.reply(cx, task.requester, reply),
+        }
     }
 
     /// Forgets unused dots that a write has brought to the owners.

@@ -23,6 +23,7 @@ use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
 use crate::data::request::options::{Regional, ResolvedOptions};
 use crate::data::request::read::{NewRead, Then};
+use crate::data::request::testimony::Promise;
 use crate::data::request::write::NewWrite;
 use crate::data::store::Store;
 use crate::requester::Requester;
@@ -83,7 +84,14 @@ impl Requests {
         }
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
         check_levels(cluster, &request.bucket, &config, &request.options)?;
-        let options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
+        let mut options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
+        if request.operation.is_conditional()
+            && !request.operation.is_guarded()
+            && !options.has_majority(cluster, address.partition)
+        {
+            ask_majority(cluster, address.partition, options, &mut request.options);
+            options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
+        }
         check_operation(&request, options.policy)?;
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
@@ -278,7 +286,10 @@ impl Requests {
                 condition,
             } => {
                 let context = token.map(|token| cluster.open_token(&address, &token)).transpose()?;
+                let is_blind = context.is_none() && condition.is_none() && !options.policy.is_typed();
                 let write = NewWrite {
+                    promise: (is_blind && options.has_counted_majority(cluster, address.partition))
+                        .then_some(Promise::ReplacesEarlier),
                     address,
                     value,
                     // The read that comes before each delete without a token sets this.
@@ -300,6 +311,18 @@ impl Requests {
             }
         }
         Ok(())
+    }
+}
+
+/// Raises the options of a conditional write, so that it meets every other one.
+fn ask_majority(cluster: &Cluster, partition: PartitionId, resolved: ResolvedOptions, options: &mut Options) {
+    let mode = Mode::Strict;
+    options.mode = Some(mode);
+    if !(ResolvedOptions { mode, ..resolved }).has_majority(cluster, partition) {
+        options.w = Some(Level::Quorum);
+        if !matches!(options.r, Some(Level::All | Level::EachQuorum)) {
+            options.r = Some(Level::Quorum);
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
     Answer, Counted, Failure, KeyRequest, Level, ListRequest, Mode, Operation, Options, Outcome, Page, Reply, Served,
 };
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, PeerList, Refusal};
 use annulus_ring::{Key, NodeId, PartitionId, Placement, Regions};
 use annulus_storage::EngineError;
@@ -283,7 +284,9 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
         Err(Refusal::Expired)
     } else if cx.cluster.check_epoch(page.epoch).is_err() {
         Err(Refusal::OldEpoch)
-    } else if !may_list(cx.cluster, cx.store, mode) || cx.store.unread_by_part(cx.cluster, cx.catalog, &page.bucket) {
+    } else if !may_list(cx.cluster, cx.store, placement, mode)
+        || cx.store.unread_by_part(cx.cluster, cx.catalog, &page.bucket)
+    {
         Err(Refusal::Recovering)
     } else {
         local_part(cx, page).map_err(|_| Refusal::Damaged)
@@ -296,20 +299,22 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     cx.outbox.send(from, message);
 }
 
-/// Whether listings may use this node's keys. They must be complete.
-pub(crate) fn may_list(cluster: &Cluster, store: &Store, mode: Mode) -> bool {
+/// Whether listings may use this node's keys of a placement. They must be complete.
+pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, mode: Mode) -> bool {
     if mode == Mode::Strict && !cluster.is_epoch_confirmed() {
         return false;
     }
     let is_confirmed = |partition: PartitionId| {
         let is_near_enough = || store.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
-        store.confirmation.counts(partition) || cluster.is_regional(partition.placement) && is_near_enough()
+        store.has_all_acknowledged(cluster, partition) || cluster.is_regional(partition.placement) && is_near_enough()
     };
     let is_complete = |partition| !store.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
     (!store.replica.is_any_recovering() && store.confirmation.is_complete())
         || cluster
-            .partitions_where(|partition| cluster.owns(partition) && !is_complete(partition))
+            .partitions_where(|partition| {
+                partition.placement == placement && cluster.owns(partition) && !is_complete(partition)
+            })
             .is_empty()
 }
 
@@ -363,7 +368,8 @@ fn coverage(
     options: &ResolvedOptions,
     refused: &BTreeSet<NodeId>,
 ) -> Result<BTreeSet<NodeId>, Failure> {
-    let (r, mode) = (options.r, options.mode);
+    let r = if planted(Mutant::ListingAsksOne) { 1 } else { options.r };
+    let mode = options.mode;
     if options.reads == Counted::All || !cluster.is_regional(placement) {
         return cover(cluster, store, placement, r, mode, refused, |_| true);
     }
@@ -408,7 +414,7 @@ fn cover(
     counts: impl Fn(NodeId) -> bool,
 ) -> Result<BTreeSet<NodeId>, Failure> {
     let formed = cluster.formed()?;
-    let is_complete = |node: NodeId| node != cluster.me() || may_list(cluster, store, mode);
+    let is_complete = |node: NodeId| node != cluster.me() || may_list(cluster, store, placement, mode);
     let answers = |node: NodeId| cluster.is_reachable(node) && !refused.contains(&node) && is_complete(node);
     let ring = formed.topology.ring();
     let partitions = ring.partitions().count();

@@ -124,6 +124,8 @@ impl Requests {
             },
         };
         let write = PreparedWrite {
+            promise: None,
+            is_forwarded: false,
             address,
             delta: Arc::new(delta),
             abridged: None,

@@ -116,6 +116,23 @@ impl ResolvedOptions {
         })
     }
 
+    /// Whether the owners that acknowledge a write are a majority of those that its level counts.
+    pub(super) fn has_counted_majority(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let is_majority = match self.w_level {
+            Level::One | Level::Count(_) => 2 * usize::from(self.w) > cluster.owner_count(partition),
+            Level::Quorum | Level::All | Level::LocalQuorum | Level::EachQuorum => true,
+        };
+        is_majority && self.mode == Mode::Strict
+    }
+
+    /// Whether any two writes with these options share an owner, wherever their clients are.
+    pub(super) fn has_majority(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let is_only_region = || {
+            usize::from(cluster.counted_owners(partition, self.near, Counted::Region)) == cluster.owner_count(partition)
+        };
+        self.has_counted_majority(cluster, partition) && (self.w_level != Level::LocalQuorum || is_only_region())
+    }
+
     /// Whether another region may answer a read if the nearest one cannot.
     pub(super) fn may_read_elsewhere(&self) -> bool {
         self.reads == Counted::Region && self.mode == Mode::Sloppy

@@ -37,14 +37,14 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
     let cluster = cx.cluster;
     let address = cx.store.address_of(cluster, &request.at).ok_or(Refusal::NotOwner)?;
     cluster.check_epoch(request.epoch)?;
-    let Some((r, counted)) = quorum_of(request) else {
+    let Some((r, counted)) = quorum_of(request.asks) else {
         return hints_of(cx, &address);
     };
     if is_surely_same(cluster, cx.store, &address, request) {
         return Ok(Known::Same);
     }
     let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
-    if !cx.store.has_caught_up_with(cluster, address.partition, r, counted) {
+    if !cx.store.counts_in_read(cluster, address.partition, r, counted) {
         return Ok(Known::Unconfirmed(object));
     }
     Ok(match request.omit {
@@ -55,8 +55,8 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
 }
 
 /// How many owners the read needs, and which of them count. `None` if it asks for hints.
-fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
-    match request.asks {
+pub(super) fn quorum_of(asks: Asks) -> Option<(u8, Counted)> {
+    match asks {
         Asks::Object { r } => Some((r, Counted::All)),
         Asks::ObjectInRegion { r } => Some((r, Counted::Region)),
         Asks::Hints => None,
@@ -65,13 +65,13 @@ fn quorum_of(request: &PeerRead) -> Option<(u8, Counted)> {
 
 /// Whether this node can answer [`Known::Same`] without reading its record. Never for a read of all copies, which is meant to find damage.
 pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address, request: &PeerRead) -> bool {
-    let (Omit::Object { digest }, Some((r, counted))) = (request.omit, quorum_of(request)) else {
+    let (Omit::Object { digest }, Some((r, counted))) = (request.omit, quorum_of(request.asks)) else {
         return false;
     };
     usize::from(r) < cluster.owner_count(address.partition)
         && store.remembers_digest(address, digest)
         && check_readable(cluster, store, address).is_ok()
-        && store.has_caught_up_with(cluster, address.partition, r, counted)
+        && store.counts_in_read(cluster, address.partition, r, counted)
 }
 
 /// Whether others may see this node's copy of a key.

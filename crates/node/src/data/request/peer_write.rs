@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use annulus_causality::Object;
 use annulus_coordinator::Durability;
-use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, Refusal};
+use annulus_protocol::{Delta, Message, PeerRelay, PeerWrite, Refusal, Testimony};
 use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::Context;
+use crate::data::request::testimony::store_and_testify;
 use crate::data::store::durable::Completion;
 use crate::data::store::objects::hint_refused;
 use crate::outbox::Outbox;
@@ -27,11 +28,13 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
     cx.outbox.counters.peer_writes += 1;
     let is_repair = is_repair(&write);
     match store_peer_write(cx, from, write) {
-        Ok(()) if is_repair => {}
-        Ok(()) if durability == Durability::Disk => {
-            cx.store
-                .durable
-                .after_sync(Completion::PeerWrite { peer: from, request });
+        Ok(_) if is_repair => {}
+        Ok(testimony) if durability == Durability::Disk => {
+            cx.store.durable.after_sync(Completion::PeerWrite {
+                peer: from,
+                request,
+                testimony,
+            });
         }
         result => {
             if result.is_ok() {
@@ -59,7 +62,7 @@ pub(crate) fn pass_on(cluster: &Cluster, outbox: &mut Outbox, coordinator: NodeI
     }
 }
 
-fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Result<(), Refusal> {
+fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Result<Testimony, Refusal> {
     let cluster = cx.cluster;
     let is_repair = is_repair(&write);
     let PeerWrite {
@@ -67,6 +70,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         delta,
         abridged,
         epoch,
+        inquiry,
         ..
     } = write;
     let stores = Stores::in_delta(&delta.object);
@@ -111,16 +115,14 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         Some(owner) => cx
             .store
             .store_hint(cluster, cx.outbox, owner, &address, &delta.dots, delta.object)
+            .map(|()| Testimony::default())
             .map_err(|error| {
                 hint_refused(cluster, cx.outbox, owner, &error);
                 Refusal::Overloaded
             }),
         None if !cluster.holds(address.partition) && epoch < cluster.epoch() => Err(Refusal::HandedOver),
         None if !cluster.holds(address.partition) => Err(Refusal::NotOwner),
-        None => cx
-            .store
-            .apply_delta(cluster, cx.outbox, &address, delta)
-            .map_err(|_| Refusal::Damaged),
+        None => store_and_testify(cx, &address, delta, inquiry).map_err(|_| Refusal::Damaged),
     }
 }
 

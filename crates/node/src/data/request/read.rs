@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{CausalContext, ConflictPolicy, Instant, Lineage, Object, Version};
+use annulus_causality::{CausalContext, ConflictPolicy, Instant, Lineage, Object, Timestamp, Version};
 use annulus_coordinator::{
     Answer, Condition, Counted, Durability, Failure, Found, Mode, NewValue, Omit, Outcome, ReadRound, ReadStep,
     ReadVerdict, Reply, Spread,
@@ -22,6 +22,7 @@ use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::session::Pause;
+use crate::data::request::testimony::Promise;
 use crate::data::request::write::NewWrite;
 use crate::data::request::{Behaviour, Requests};
 use crate::data::{Context, DataPath};
@@ -135,6 +136,7 @@ impl NewRead {
             context: write.context,
             condition,
             forwarded: write.forwarded,
+            promise: write.promise,
             deadline: write.options.deadline,
         };
         NewRead {
@@ -167,6 +169,7 @@ pub(crate) struct InformedWrite {
     /// Without a condition, the write always takes place.
     condition: Option<Condition>,
     forwarded: Option<Box<ForwardedWrite>>,
+    promise: Option<Promise>,
     /// The deadline of the write. That of the read may be earlier.
     deadline: Instant,
 }
@@ -242,7 +245,7 @@ impl Requests {
         let required = required_near(cluster, cluster.me(), address.partition, &options);
         let (local, unconfirmed) = if cx
             .store
-            .has_caught_up_with(cluster, address.partition, required, options.reads)
+            .counts_in_read(cluster, address.partition, required, options.reads)
         {
             (known, None)
         } else {
@@ -435,6 +438,28 @@ impl Requests {
         let is_met = holds(condition, etag) && has_seen(condition, write.context.as_ref(), &current);
         let ignores_token = options.policy == ConflictPolicy::LastWriteWins;
         let deletes_all = write.is_unconditional_delete() && (write.context.is_none() || ignores_token);
+        let checked = || {
+            live.versions()
+                .iter()
+                .filter(|(_, version)| !version.is_expired(now.wall_millis))
+                .map(|(dot, _)| *dot)
+                .collect()
+        };
+        let promise = match condition {
+            None => write.promise,
+            Some(_) if !options.has_majority(cluster, address.partition) => None,
+            // An earlier attempt has replaced what it had checked. Nothing shows now whether it was the first to do so.
+            Some(condition) if is_written && *condition != Condition::Absent => {
+                let failure = Failure::Contended {
+                    token: String::new(),
+                    latest: Timestamp::default(),
+                };
+                return self.reply(cx, requester, Err(failure));
+            }
+            Some(Condition::Absent) => Some(Promise::OnlyWinner(Vec::new())),
+            Some(Condition::Touched(_)) => Some(Promise::Touches(checked())),
+            Some(Condition::Match(_) | Condition::Exists) => Some(Promise::OnlyWinner(checked())),
+        };
         let context = match write.context {
             // An earlier attempt has checked the condition and written. The client has not seen what came after that.
             sent if is_written => sent,
@@ -445,7 +470,7 @@ impl Requests {
             Some(sent) if write.condition.is_none() && options.policy == ConflictPolicy::Counter => Some(sent),
             sent => {
                 // After a failover, the write replaces later versions only if the client has seen them, as an entity tag proves.
-                let has_seen_all = matches!(write.condition, Some(Condition::Match(_)));
+                let has_seen_all = matches!(write.condition, Some(Condition::Match(_) | Condition::Touched(_)));
                 let forwarded = write.forwarded.as_deref();
                 let after_failover = forwarded.filter(|forwarded| !forwarded.is_first && !has_seen_all);
                 let later = after_failover.map(|forwarded| forwarded.later(now.wall_millis, &current));
@@ -464,6 +489,7 @@ impl Requests {
             found: Some(merged),
             unconfirmed,
             seen: read.seen.clone(),
+            promise,
             options: ResolvedOptions {
                 deadline: write.deadline,
                 ..options
@@ -593,6 +619,7 @@ pub(crate) fn send_unasked(cluster: &Cluster, outbox: &mut Outbox, mut owners: V
             hint_for: None,
             delta: Arc::clone(delta),
             abridged: None,
+            inquiry: None,
         };
         let there = cluster.region_of(to);
         let message = if cluster.is_regional(delta.at.placement) && there != cluster.region_of(cluster.me()) {
@@ -634,5 +661,6 @@ fn holds(condition: Option<&Condition>, etag: Option<u128>) -> bool {
         Some(Condition::Absent) => etag.is_none(),
         Some(Condition::Exists) => etag.is_some(),
         Some(Condition::Match(tags)) => etag.is_some_and(|etag| tags.contains(&etag)),
+        Some(Condition::Touched(tag)) => etag == Some(*tag),
     }
 }

@@ -11,6 +11,7 @@ use annulus_ring::NodeId;
 use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::request::Requests;
+use crate::data::request::testimony::Hearing;
 use crate::data::request::write::{PreparedWrite, WriteWork};
 use crate::data::store::durable::Completion;
 use crate::data::store::objects::hint_refused;
@@ -117,10 +118,11 @@ fn whole_write(cluster: &Cluster, task: &Task<WriteWork>, deadline: Instant, to:
         request: task.id,
         deadline: cluster.deadline_for_peer(to, deadline),
         epoch: task.work.epoch,
-        durability: task.work.durability,
+        durability: task.work.options.durability,
         hint_for: None,
         delta: Arc::clone(&task.work.write.delta),
         abridged: None,
+        inquiry: task.work.hearing.as_ref().map(Hearing::inquiry),
     }
 }
 
@@ -135,7 +137,7 @@ fn keep_hint(cx: &mut Context<'_>, id: TaskId, work: &mut WriteWork, owner: Node
         .store
         .store_hint(cluster, cx.outbox, owner, address, &delta.dots, delta.object.clone())
     {
-        Ok(()) if counts => match work.durability {
+        Ok(()) if counts => match work.options.durability {
             Durability::Disk => cx.store.await_own_sync(cluster, cx.outbox, id, Completion::Write),
             Durability::Memory => work.round.on_answer(cluster.me()),
         },

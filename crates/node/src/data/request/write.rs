@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, ConflictPolicy, Count, MergeEffect, Object, Timestamp, Version};
 use annulus_coordinator::{
-    Answer, Durability, Failure, Mode, NewValue, Outcome, Reply, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
+    Answer, Durability, Failure, Mode, NewValue, Outcome, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, WriteIdentity};
+use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, Testimony, WriteIdentity};
 use annulus_ring::{Address, Layout, NodeId};
 use annulus_sorting::Order as _;
 
@@ -24,6 +24,7 @@ use crate::data::request::forwarded::{ForwardedWrite, Replaces};
 use crate::data::request::options::{Expiry, ResolvedOptions};
 use crate::data::request::read::etag_of;
 use crate::data::request::sending::{AbridgedChange, run_write_steps};
+use crate::data::request::testimony::{Hearing, Promise};
 use crate::data::request::{Behaviour, Requests, session};
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
@@ -38,10 +39,22 @@ pub(crate) struct WriteWork {
     pub(super) write: PreparedWrite,
     /// The epoch whose owners the round counts.
     pub(super) epoch: u64,
-    pub(super) durability: Durability,
+    pub(super) options: ResolvedOptions,
+    /// `None` if the write promises nothing, or has been answered.
+    pub(super) hearing: Option<Hearing>,
     n: u8,
     /// Whether more than half of `n` are a majority of all owners, also after the change of the ring in progress.
     counts_all: bool,
+}
+
+impl WriteWork {
+    /// Whether enough owners have stored the write, and enough have said what it has missed.
+    fn verdict(&self) -> Verdict {
+        match (self.round.verdict(), &self.hearing) {
+            (Verdict::Met, Some(hearing)) => hearing.verdict(self.round.is_over()),
+            (verdict, _) => verdict,
+        }
+    }
 }
 
 impl Behaviour for Task<WriteWork> {
@@ -93,6 +106,7 @@ pub(crate) struct NewWrite {
     pub(crate) unconfirmed: u8,
     /// What the session has seen, if there is one.
     pub(crate) seen: Option<CausalContext>,
+    pub(crate) promise: Option<Promise>,
     pub(crate) options: ResolvedOptions,
 }
 
@@ -132,6 +146,9 @@ pub(crate) struct PreparedWrite {
     pub(crate) seen: Option<CausalContext>,
     /// What it changes, if it merges a key from a linked cluster.
     pub(crate) merged: Option<MergeEffect>,
+    pub(crate) promise: Option<Promise>,
+    /// Whether it has its dot from the node that the client reached.
+    pub(crate) is_forwarded: bool,
 }
 
 /// The nodes that take part in a write, and the first steps of its round.
@@ -170,7 +187,7 @@ impl Requests {
         cx: &mut Context<'_>,
         requester: Requester,
         plan: WritePlan,
-        write: PreparedWrite,
+        mut write: PreparedWrite,
         options: &ResolvedOptions,
     ) -> Result<(), Failure> {
         let WritePlan { who, round, steps } = plan;
@@ -183,13 +200,23 @@ impl Requests {
             }
         }
         let placement = write.address.partition.placement;
+        let hearing = write.promise.take().map(|promise| {
+            let mut hearing = Hearing::new(cx, &write.address, &who, options.w_level.counted(), promise);
+            // After a failover, a write may leave versions that its coordinator knows.
+            let Delta { object, dots, .. } = &*write.delta;
+            if !options.policy.is_typed() && object.dots().any(|dot| !dots.contains(dot)) {
+                hearing.missed.push(object.clone());
+            }
+            hearing
+        });
         let work = WriteWork {
+            hearing,
             counts_all: !placement.is_definable()
                 || !(cx.cluster.is_regional(placement) || cx.cluster.is_ring_changing()),
             round,
             write,
             epoch: cx.cluster.epoch(),
-            durability: options.durability,
+            options: *options,
             n: who.n(),
         };
         let mut task = Task::new(cx.cluster, id, requester, options.deadline, work);
@@ -203,10 +230,13 @@ impl Requests {
     }
 
     /// A replica has acknowledged the write. This node reports its own sync in the same way.
-    pub(crate) fn on_write_answer(&mut self, cx: &mut Context<'_>, id: TaskId, from: NodeId) {
+    pub(crate) fn on_write_answer(&mut self, cx: &mut Context<'_>, id: TaskId, from: NodeId, testimony: Testimony) {
         let Some(task) = self.tasks.get_mut::<WriteWork>(id) else {
             return;
         };
+        if let Some(hearing) = &mut task.work.hearing {
+            hearing.hear(from, testimony);
+        }
         let round = &mut task.work.round;
         round.on_answer(from);
         if from != cx.cluster.me() {
@@ -229,11 +259,18 @@ impl Requests {
 
     pub(super) fn advance_write(&mut self, cx: &mut Context<'_>, mut task: Box<Task<WriteWork>>) {
         let work = &mut task.work;
-        if !task.replied
-            && let Some(reply) = write_reply(cx.cluster, work)
-        {
+        let verdict = work.verdict();
+        if !task.replied && verdict != Verdict::Pending {
             task.replied = true;
-            self.reply(cx, task.requester, reply);
+            match work.hearing.take() {
+                hearing if verdict == Verdict::Unreachable => {
+                    self.reply(cx, task.requester, Err(unreachable(work, hearing)))
+                }
+                Some(hearing) if !hearing.is_promise_kept(&work.write) => {
+                    self.on_contended(cx, task.requester, work, hearing)
+                }
+                _ => self.reply(cx, task.requester, Ok(written(cx.cluster, work))),
+            }
         }
         if !work.round.is_over() {
             self.tasks.keep(task);
@@ -312,7 +349,7 @@ fn prepare(
         known = known.join(found);
     }
     write.forwarded = write.forwarded.filter(|_| !planted(Mutant::DotForEachAttempt));
-    let in_session = write.seen.is_some();
+    let (in_session, is_forwarded) = (write.seen.is_some(), write.forwarded.is_some());
     let (delta, seen) = match write.forwarded.as_deref() {
         Some(ForwardedWrite { identity, .. }) if known.context().contains(identity.dot) => {
             delta_of_earlier_attempt(cluster, store, &write.address, identity, known, write.context)
@@ -341,6 +378,8 @@ fn prepare(
         count: None,
         seen: in_session.then_some(seen),
         merged: None,
+        promise: write.promise,
+        is_forwarded,
     })
 }
 
@@ -489,7 +528,8 @@ fn store_own(cx: &mut Context<'_>, write: &PreparedWrite) -> Result<(), Failure>
     if cluster.is_epoch_confirmed() {
         return cx
             .store
-            .apply_delta(cluster, cx.outbox, address, Delta::clone(&write.delta));
+            .apply_delta(cluster, cx.outbox, address, Delta::clone(&write.delta))
+            .map(drop);
     }
     let kept = cx
         .store
@@ -525,38 +565,43 @@ fn check_siblings(known: &Object, new: &Version, replaced: &CausalContext, limit
     Ok(())
 }
 
-/// Do not call this again after it has returned a reply, which takes the token.
-fn write_reply(cluster: &Cluster, work: &mut WriteWork) -> Option<Reply> {
+/// Call this only once, because it takes the token.
+fn written(cluster: &Cluster, work: &mut WriteWork) -> Answer {
+    if let Some(effect) = work.write.merged {
+        return Answer::Merged(effect);
+    }
     let quorum = work.round.quorum();
-    match work.round.verdict() {
-        Verdict::Pending => None,
-        Verdict::Met if work.write.merged.is_some() => work.write.merged.map(|effect| Ok(Answer::Merged(effect))),
-        Verdict::Met => Some(Ok(Answer::Written(Written {
-            token: std::mem::take(&mut work.write.token),
-            answered: quorum.answered(),
-            n: work.n.max(quorum.largest_without_majority()),
-            fallbacks: quorum.fallbacks(),
-            unconfirmed: work.write.unconfirmed,
-            count: work.write.count,
-            revision: None,
-            seen: work.write.seen.clone().map(Box::new),
-            spread: match quorum.owners_answered() {
-                0 => Spread::Nowhere,
-                owners if 2 * owners > work.n && work.counts_all => Spread::Majority,
-                _ => Spread::Somewhere,
-            },
-            region: cluster.regions_answering(work.write.address.partition, quorum),
-        }))),
-        Verdict::Unreachable => {
-            let Tally {
-                required, answered, n, ..
-            } = quorum.decisive();
-            Some(Err(Failure::QuorumUnreachable {
-                required,
-                answered,
-                n,
-                outcome: Outcome::Unknown,
-            }))
-        }
+    Answer::Written(Written {
+        token: std::mem::take(&mut work.write.token),
+        answered: quorum.answered(),
+        n: work.n.max(quorum.largest_without_majority()),
+        fallbacks: quorum.fallbacks(),
+        unconfirmed: work.write.unconfirmed,
+        count: work.write.count,
+        revision: None,
+        seen: work.write.seen.clone().map(Box::new),
+        spread: match quorum.owners_answered() {
+            0 => Spread::Nowhere,
+            owners if 2 * owners > work.n && work.counts_all => Spread::Majority,
+            _ => Spread::Somewhere,
+        },
+        region: cluster.regions_answering(work.write.address.partition, quorum),
+    })
+}
+
+/// Too few owners have stored the write, or too few of these are witnesses.
+fn unreachable(work: &WriteWork, hearing: Option<Hearing>) -> Failure {
+    let Tally {
+        required, answered, n, ..
+    } = work.round.quorum().decisive();
+    let answered = match hearing {
+        Some(hearing) if work.round.verdict() == Verdict::Met => required.saturating_sub(hearing.lacking),
+        _ => answered,
+    };
+    Failure::QuorumUnreachable {
+        required,
+        answered,
+        n,
+        outcome: Outcome::Unknown,
     }
 }

@@ -1,6 +1,9 @@
 //! Decides when a restarted node counts in reads again. Its data directory may be an old copy, or may have lost acknowledged
 //! writes.
 //!
+//! **An original directory** is trusted once the node has caught up with one other owner, or while one cannot be reached. It must have
+//! [proved](crate::Settings::is_original) that it is no copy, and must have counted when the node stopped. Otherwise this rule applies:
+//!
 //! **The rule.** A restarted node counts in a read that requires `r` owners once it has *caught up* with `r` other owners of the
 //! partition, or with all of them if there are fewer. To have caught up with an owner means to have everything that the owner had
 //! at some moment after the restart. Waiting for some time does not replace this.
@@ -31,13 +34,18 @@ use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
-use crate::data::store::Store;
+use crate::cluster::regions::majority;
 use crate::data::store::damage::Cause;
+use crate::data::store::{Store, records};
 
 /// Partitions that may lack writes.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmation {
     unconfirmed: BTreeMap<PartitionId, Unconfirmed>,
+    /// What [`Store::note_whole`] has stored last.
+    noted_whole: Option<bool>,
+    /// Whether `unconfirmed` has changed since then.
+    has_changed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -47,6 +55,8 @@ struct Unconfirmed {
     /// Whether the node has every write that it ever acknowledged, and lacks only what others took for it. Then it counts in reads all the
     /// same.
     counts: bool,
+    /// Whether the node has only restarted, with its original directory.
+    is_original: bool,
     /// Whether one of `caught` is in this region, and was not recovering itself.
     has_intact_neighbour: bool,
 }
@@ -63,13 +73,9 @@ impl Confirmation {
         state.is_some_and(|state| !state.caught.contains(&peer))
     }
 
-    /// Whether this node has every write of a partition that it has ever acknowledged.
-    pub(crate) fn counts(&self, partition: PartitionId) -> bool {
-        self.unconfirmed.get(&partition).is_none_or(|state| state.counts)
-    }
-
     /// Forgets all other partitions. `shared` is sorted.
     pub(crate) fn keep_only(&mut self, shared: &[PartitionId]) {
+        self.has_changed = true;
         self.unconfirmed
             .retain(|partition, _| shared.binary_search(partition).is_ok());
     }
@@ -84,13 +90,38 @@ impl Confirmation {
     pub(crate) fn is_complete(&self) -> bool {
         self.unconfirmed.is_empty()
     }
-
-    pub(crate) fn unconfirmed_count(&self) -> usize {
-        self.unconfirmed.len()
-    }
 }
 
 impl Store {
+    /// `was_whole` is what [`Store::note_whole`] had stored when the node stopped.
+    pub(super) fn unconfirm_after_start(&mut self, cluster: &Cluster, was_whole: bool) {
+        self.unconfirm_all(cluster);
+        let is_original = cluster.settings().is_original
+            && (was_whole || planted(Mutant::DoubtForgottenByRestart))
+            && !cluster.waits_after_restore()
+            && !self.replica.is_any_recovering();
+        for (partition, state) in &mut self.confirmation.unconfirmed {
+            // Groups have rules of their own.
+            state.is_original = is_original && !partition.placement.is_strong();
+        }
+        self.confirmation.has_changed = true;
+    }
+
+    /// Stores whether this node may lack acknowledged writes, so that a restart does not end the doubt. Call it before each commit: the
+    /// record must be in the same batch as its cause.
+    pub(super) fn note_whole(&mut self) {
+        let confirmation = &mut self.confirmation;
+        if !std::mem::take(&mut confirmation.has_changed) {
+            return;
+        }
+        let mut states = confirmation.unconfirmed.iter();
+        let is_whole =
+            states.all(|(partition, state)| state.counts || state.is_original || partition.placement.is_strong());
+        if confirmation.noted_whole.replace(is_whole) != Some(is_whole) {
+            records::put_whole(&mut self.replica, is_whole);
+        }
+    }
+
     /// Marks all partitions as unconfirmed.
     pub(crate) fn unconfirm_all(&mut self, cluster: &Cluster) {
         for partition in cluster.held() {
@@ -101,22 +132,25 @@ impl Store {
     /// Marks a partition as unconfirmed. This node must catch up with all other owners again. Answers to earlier requests do not
     /// count, because they contain only what was missing at the time of the request. Does nothing if there is no other owner.
     pub(super) fn unconfirm(&mut self, cluster: &Cluster, partition: PartitionId) {
-        self.must_catch_up(cluster, partition, false);
+        self.must_catch_up(cluster, partition, Unconfirmed::default());
     }
 
     /// As [`Store::unconfirm`], but the partition still counts in reads. Other nodes have writes that this one must get before they delete them.
     pub(super) fn take_back(&mut self, cluster: &Cluster, partition: PartitionId) {
-        self.must_catch_up(cluster, partition, self.confirmation.counts(partition));
+        let before = self.confirmation.unconfirmed.get(&partition);
+        let state = Unconfirmed {
+            counts: before.is_none_or(|state| state.counts),
+            is_original: before.is_some_and(|state| state.is_original),
+            ..Unconfirmed::default()
+        };
+        self.must_catch_up(cluster, partition, state);
     }
 
-    fn must_catch_up(&mut self, cluster: &Cluster, partition: PartitionId, counts: bool) {
+    fn must_catch_up(&mut self, cluster: &Cluster, partition: PartitionId, state: Unconfirmed) {
         if cluster.other_owners(partition).is_empty() {
             return;
         }
-        let state = Unconfirmed {
-            counts,
-            ..Unconfirmed::default()
-        };
+        self.confirmation.has_changed = true;
         self.confirmation.unconfirmed.insert(partition, state);
         self.recovery.begun.push((partition, Cause::Restart));
     }
@@ -143,6 +177,7 @@ impl Store {
         let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) else {
             return;
         };
+        self.confirmation.has_changed = true;
         state.caught.insert(peer);
         state.has_intact_neighbour |= is_intact_neighbour;
         let has_intact_neighbour = state.has_intact_neighbour;
@@ -181,8 +216,36 @@ impl Store {
         !cluster.absent().is_empty() && needed.all(|owner| state.caught.contains(&owner))
     }
 
-    /// Whether this node has caught up with this many of the other owners that count, or with all sources. If so, it counts in a read that
-    /// requires as many.
+    /// Whether this node counts in a read that requires this many owners.
+    pub(crate) fn counts_in_read(&self, cluster: &Cluster, partition: PartitionId, r: u8, counted: Counted) -> bool {
+        self.has_caught_up_with(cluster, partition, r, counted) || self.is_trusted(cluster, partition)
+    }
+
+    /// Whether this node has every write of a partition that it has ever acknowledged.
+    pub(crate) fn has_all_acknowledged(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let state = self.confirmation.unconfirmed.get(&partition);
+        state.is_none_or(|state| state.counts) || self.is_trusted(cluster, partition)
+    }
+
+    /// Whether this node counts because its directory is the original. While all owners can be reached, reads do not need it, so it first catches
+    /// up with one. That brings back most of what it had acknowledged only from memory.
+    fn is_trusted(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let state = self.confirmation.unconfirmed.get(&partition);
+        state.is_some_and(|state| {
+            state.is_original && (!state.caught.is_empty() || !reaches_all_owners(cluster, partition))
+        }) && cluster.is_epoch_confirmed()
+    }
+
+    /// The number of partitions that have yet to catch up. Those that count without an absent owner are left out, and so are groups, which do too.
+    pub(crate) fn count_unconfirmed(&self, cluster: &Cluster) -> usize {
+        let counts = |partition: PartitionId| partition.placement.is_strong() || self.is_trusted(cluster, partition);
+        let partitions = self.confirmation.unconfirmed.keys();
+        partitions
+            .filter(|partition| !counts(**partition) || reaches_all_owners(cluster, **partition))
+            .count()
+    }
+
+    /// Whether this node has caught up with this many of the other owners that count, or with all sources.
     pub(crate) fn has_caught_up_with(
         &self,
         cluster: &Cluster,
@@ -226,9 +289,19 @@ impl Store {
         !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }
 
-    /// The number of its partitions for which this node refuses even sloppy writes, because it has restarted or the ring has changed.
-    pub(super) fn count_not_coordinated(&self, cluster: &Cluster) -> usize {
-        let refuses = |partition| cluster.owns(partition) && !self.may_coordinate(cluster, partition, Mode::Sloppy);
+    /// The number of its partitions for which this node refuses even sloppy writes, because it has restarted or the ring has changed. Those that
+    /// will count in reads without waiting for an absent owner are included until they do.
+    pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
+        let will_count = |partition: PartitionId| {
+            let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
+            !partition.placement.is_strong()
+                && !cluster.is_regional(partition.placement)
+                && !self.counts_in_read(cluster, partition, r, Counted::All)
+                && reaches_all_owners(cluster, partition)
+        };
+        let refuses = |partition| {
+            cluster.owns(partition) && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || will_count(partition))
+        };
         self.confirmation
             .unconfirmed
             .keys()
@@ -243,4 +316,11 @@ impl Store {
             && !self.replica.is_recovering(partition)
             && (self.confirmation.is_confirmed(partition) || planted(Mutant::ClosedWithoutRegion))
     }
+}
+
+fn reaches_all_owners(cluster: &Cluster, partition: PartitionId) -> bool {
+    cluster
+        .other_owners(partition)
+        .iter()
+        .all(|owner| cluster.is_reachable(*owner))
 }

@@ -103,7 +103,7 @@ impl Store {
     ) -> Result<(), Failure> {
         check_may_apply(cluster, address)?;
         let applied = self.replica.apply_from(sender, address, delta, dots);
-        self.check_applied(cluster, outbox, address, applied)
+        self.check_applied(cluster, outbox, address, applied).map(drop)
     }
 
     /// [`Store::apply`] for a delta that comes straight from its coordinator.
@@ -113,7 +113,7 @@ impl Store {
         outbox: &mut Outbox,
         address: &Address,
         delta: Delta,
-    ) -> Result<(), Failure> {
+    ) -> Result<Applied, Failure> {
         check_may_apply(cluster, address)?;
         let applied = match delta.kind {
             DeltaKind::Write => self.replica.apply_write(address, delta.object, &delta.dots),
@@ -129,9 +129,9 @@ impl Store {
         outbox: &mut Outbox,
         address: &Address,
         applied: Result<Applied, ApplyError>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Applied, Failure> {
         match applied {
-            Ok(_) => Ok(()),
+            Ok(applied) => Ok(applied),
             Err(error @ ApplyError::ImplausibleDot { .. }) => Err(Failure::Damaged {
                 detail: error.to_string(),
             }),

@@ -104,14 +104,14 @@ impl Store {
         self.check_coordinates(cluster)
     }
 
-    /// Fails while this node refuses to coordinate writes to any of its partitions, because it has restarted or the ring has changed.
+    /// Fails while this node does not serve some of its partitions yet, because it has restarted or the ring has changed.
     fn check_coordinates(&self, cluster: &Cluster) -> Result<(), Failure> {
-        match self.count_not_coordinated(cluster) {
+        match self.count_not_serving(cluster) {
             0 => Ok(()),
             count => Err(Failure::NotReady {
                 reason: format!(
-                    "it has restarted or the ring has changed, so it must catch up with another owner of each of its partitions before it \
-                     coordinates writes ({count} are left); this finishes by itself once the owners can be reached"
+                    "it has restarted or the ring has changed, so it must catch up with other owners of its partitions before it \
+                     serves them ({count} are left); this finishes by itself once the owners can be reached"
                 ),
             }),
         }

@@ -18,6 +18,7 @@ const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
 const GAP_SINCE: &str = "gap-since";
+const WHOLE: &str = "whole";
 
 /// These records, as loaded when the node starts.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub(super) struct Memory {
     pub(super) history_from: u64,
     /// Since when the node may lack writes of another region. See [`super::staleness`].
     pub(super) gap_since_ms: Option<u64>,
+    /// See [`put_whole`].
+    pub(super) is_whole: bool,
 }
 
 impl Memory {
@@ -43,12 +46,18 @@ impl Memory {
                 Some(bytes) => Some(u64::from_be_bytes(array(GAP_SINCE, &bytes)?)),
                 None => None,
             },
+            is_whole: records.is_set(WHOLE)?,
         })
     }
 }
 
 pub(super) fn put_assumed_ring(replica: &mut Replica, assumed: &AssumedRing) {
     replica.put_meta(ASSUMED_RING, &encoded(|out| assumed.encode(out)));
+}
+
+/// Whether each partition of an eventual bucket counts in reads. See [`super::confirmation`].
+pub(super) fn put_whole(replica: &mut Replica, is_whole: bool) {
+    replica.put_meta(WHOLE, &[u8::from(is_whole)]);
 }
 
 pub(super) fn put_history_from(replica: &mut Replica, incarnation: u64) {

@@ -213,6 +213,7 @@ pub(super) fn found(dot: Dot, version: Version, counted_in: Option<Origin>) -> L
 fn holds(condition: &Condition, revision: Option<u64>) -> bool {
     let holds = match condition {
         Condition::Match(tags) => revision.is_some_and(|revision| tags.contains(&u128::from(revision))),
+        Condition::Touched(tag) => revision.map(u128::from) == Some(*tag),
         Condition::Exists => revision.is_some(),
         Condition::Absent => revision.is_none(),
     };

@@ -12,6 +12,7 @@ pub(super) fn of_reply(reply: &Reply) -> &'static str {
         Err(Failure::NoLeader { .. }) => "no leader",
         Err(Failure::ConditionFailed { .. } | Failure::LineFailed { .. }) => "condition failed",
         Err(Failure::SessionBehind { .. }) => "behind the session",
+        Err(Failure::Contended { .. }) => "has missed another write",
         Err(Failure::StampBehind { .. }) => "needs a later timestamp",
         Err(Failure::NotReady { .. }) => "not ready",
         Err(Failure::Overloaded { .. }) => "overloaded",
@@ -45,7 +46,10 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         }
         Message::Write(write) | Message::Relayed { write, .. } => (of_write(write), write.request),
         Message::Relay(relay) => ("Relay", relay.write.request),
-        Message::WriteDone { request, result } => (result.map_or_else(refused, |()| "stored"), *request),
+        Message::WriteDone { request, result } => (
+            result.as_ref().map_or_else(|refusal| refused(*refusal), |_| "stored"),
+            *request,
+        ),
         Message::Read(PeerRead {
             request,
             asks: Asks::Hints,

@@ -85,6 +85,7 @@ scripts! {
     recovery
     sloppy_and_strict
     no_owner_left
+    missed
     read_repair
     speculative_read
     failover

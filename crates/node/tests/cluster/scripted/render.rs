@@ -101,6 +101,9 @@ impl Names {
             Message::Relay(relay) => self.write(relay.write.durability, None, &relay.write.delta),
             Message::Relayed { write, .. } => self.write(write.durability, None, &write.delta),
             Message::Echo { .. } | Message::Echoed { .. } | Message::ClocksWanted(_) => String::new(),
+            Message::WriteDone {
+                result: Ok(testimony), ..
+            } if testimony.missed.is_some() => "has a write that this one has missed".to_owned(),
             Message::WriteDone { result, .. } => result.as_ref().err().map_or_else(String::new, refused),
             Message::Read(PeerRead { at, omit, asks, .. }) => match (asks, omit) {
                 (Asks::Hints, _) => format!("{}, hints only", wire_key(at)),
@@ -316,7 +319,7 @@ impl Names {
                     None => "",
                     Some(Condition::Absent) => ", if absent",
                     Some(Condition::Exists) => ", if it exists",
-                    Some(Condition::Match(_)) => ", if it matches",
+                    Some(Condition::Match(_) | Condition::Touched(_)) => ", if it matches",
                 });
                 shown
             }

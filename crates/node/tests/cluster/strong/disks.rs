@@ -44,6 +44,11 @@ fn all_disks_can_be_emptied_one_after_the_other() {
 fn a_disk_from_before_the_declaration_does_not_list_the_bucket_as_empty() {
     let mut world = World::with(3, |settings| settings.strong_groups = GROUPS);
     let (node, others) = (id("n3"), [id("n1"), id("n2")]);
+    let sloppy = annulus_coordinator::BucketSpec {
+        mode: Some(annulus_coordinator::Mode::Sloppy),
+        ..Default::default()
+    };
+    world.ask(node, Request::DeclareBucket(bucket(), sloppy)).unwrap();
     let disk = copy(&world, node);
     world.ask(others[0], Request::DeclareBucket(bucket(), spec())).unwrap();
     world.advance(4 * SECOND);

@@ -5,17 +5,22 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_mutants::{Mutant, planted};
+use annulus_protocol::Testimony;
 use annulus_ring::{Group, NodeId};
 
 use crate::requester::TaskId;
 
 /// Something to acknowledge, or to continue, once it is durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Completion {
     /// A write that this node coordinates is durable here.
     Write(TaskId),
     /// A write that a peer sent is durable here.
-    PeerWrite { peer: NodeId, request: u64 },
+    PeerWrite {
+        peer: NodeId,
+        request: u64,
+        testimony: Testimony,
+    },
     /// A delivered hint is durable here.
     Hint { peer: NodeId, sequence: u64 },
     /// A page of objects from another owner, sent for catching up, is durable here.
@@ -187,12 +192,11 @@ impl Durable {
 
     /// The next completion whose batch is durable.
     pub(crate) fn next(&mut self) -> Option<Completion> {
-        let &(batch, completion) = self.applied.front()?;
+        let &(batch, _) = self.applied.front()?;
         if batch > self.last_synced && !planted(Mutant::AcknowledgeBeforeSync) {
             return None;
         }
-        self.applied.pop_front();
-        Some(completion)
+        self.applied.pop_front().map(|(_, completion)| completion)
     }
 }
 

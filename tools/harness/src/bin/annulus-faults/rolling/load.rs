@@ -154,7 +154,7 @@ impl Load {
         };
         let (replaces, context) = match shown.remove(&place) {
             Some((values, context)) if draw < 80 => (Replaces::Shown(values), Some(context)),
-            _ => (Replaces::Known, None),
+            _ => (Replaces::Earlier, None),
         };
         let durable = true;
         let (action, outcome) = match draw {

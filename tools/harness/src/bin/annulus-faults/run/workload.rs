@@ -126,14 +126,14 @@ impl OneClient<'_> {
         let (action, answer, start_us, end_us);
         match self.rng.random_range(0..100) {
             0..45 => {
-                let strict = options.sloppy == Some(false);
+                let strict = options.sloppy.is_none();
                 start_us = self.recorder.now_us();
                 let read = client.get(bucket, key, &options).await;
                 end_us = self.recorder.now_us();
                 (action, answer) = (Action::Get { strict }, Answer::Read(read));
             }
             45..85 => {
-                let guard = self.guard(place);
+                let guard = self.guard(place, &options);
                 let mut put = Put::new(self.value(number)).only_if(guard.condition);
                 put.context = guard.context;
                 start_us = self.recorder.now_us();
@@ -143,7 +143,7 @@ impl OneClient<'_> {
                 (action, answer) = (Action::Put { replaces, durable }, Answer::Written(written));
             }
             _ => {
-                let guard = self.guard(place);
+                let guard = self.guard(place, &options);
                 start_us = self.recorder.now_us();
                 let deleted = client.delete_if(bucket, key, guard.context.as_ref(), &guard.condition, &options);
                 let deleted = deleted.await;
@@ -155,8 +155,8 @@ impl OneClient<'_> {
                     .and_then(|written| written.replicas)
                     .map_or(1, |replicas| replicas.of);
                 let asked = match (options.sloppy, options.w) {
-                    (Some(false), Some(Quorum::All)) => n,
-                    (Some(false), None | Some(Quorum::Majority)) => n / 2 + 1,
+                    (None, Some(Quorum::All)) => n,
+                    (None, None | Some(Quorum::Majority)) => n / 2 + 1,
                     _ => 1,
                 };
                 let asked = u8::try_from(asked).unwrap_or(1);
@@ -229,8 +229,8 @@ impl OneClient<'_> {
                     Action::Get { .. } => &Replaces::Known,
                 };
                 let mut values = match sent {
-                    Replaces::Shown(values) => values.clone(),
-                    Replaces::Known => Vec::new(),
+                    Replaces::Shown(values) | Replaces::Matched(values) => values.clone(),
+                    Replaces::Known | Replaces::Earlier => Vec::new(),
                 };
                 values.extend(is_put.then_some(operation.number));
                 self.saw(place, &written.context, None, values);
@@ -278,7 +278,7 @@ impl OneClient<'_> {
         Options {
             r,
             w,
-            sloppy: Some(self.rng.random_bool(0.5)),
+            sloppy: self.rng.random_bool(0.5).then_some(true),
             timeout: Some(Duration::from_millis(
                 timeouts[self.rng.random_range(0..timeouts.len())],
             )),
@@ -289,7 +289,7 @@ impl OneClient<'_> {
     }
 
     /// Chooses no context, the latest context, an older one, or a condition.
-    fn guard(&mut self, place: usize) -> Guard {
+    fn guard(&mut self, place: usize, options: &Options) -> Guard {
         let kept = self.sights.lock().unwrap_or_else(PoisonError::into_inner);
         let sights = kept.get(&place).map(Vec::as_slice).unwrap_or_default();
         let some = |replaces, context, condition| Guard {
@@ -317,10 +317,11 @@ impl OneClient<'_> {
                 _,
             ) => {
                 let condition = Condition::Matches(etag.clone());
-                some(Replaces::Shown(values.clone()), None, condition)
+                some(Replaces::Matched(values.clone()), None, condition)
             }
-            (95..100, ..) => some(Replaces::Shown(Vec::new()), None, Condition::Absent),
-            _ => some(Replaces::Known, None, Condition::Always),
+            (95..100, ..) => some(Replaces::Matched(Vec::new()), None, Condition::Absent),
+            _ if options.sloppy == Some(true) => some(Replaces::Known, None, Condition::Always),
+            _ => some(Replaces::Earlier, None, Condition::Always),
         }
     }
 

@@ -1,0 +1,152 @@
+//! Finds the writes that a coordinator has missed, without a further round trip: the owners say so when they acknowledge.
+//!
+//! Any two majorities share an owner. So one of a majority of *witnesses* has each write that a majority had acknowledged before. And of two
+//! conditional writes, one reaches such an owner after the other. A witness is an owner that would count in a read.
+
+use annulus_causality::{Dot, Object};
+use annulus_coordinator::{Counted, Failure, PerOwner, Verdict};
+use annulus_protocol::{Asks, Delta, Inquiry, Testimony};
+use annulus_ring::{Address, NodeId};
+
+use crate::cluster::regions::majority;
+use crate::data::Context;
+use crate::data::participants::RequestNodes;
+use crate::data::request::peer_read::quorum_of;
+
+/// What a write promises beyond being stored. [`contention`](super::contention) has what happens if it has missed another write.
+#[derive(Clone, Debug)]
+pub(crate) enum Promise {
+    /// It has no context, and replaces every write that was acknowledged before it began.
+    ReplacesEarlier,
+    /// It has a condition, which holds for these versions. No other conditional write replaces them too.
+    OnlyWinner(Vec<Dot>),
+    /// It changes only the expiry of these versions, and does not bring them back if another write has replaced them.
+    Touches(Vec<Dot>),
+}
+
+impl Promise {
+    /// The versions that no other write may have replaced.
+    pub(super) fn checked(&self) -> &[Dot] {
+        match self {
+            Promise::ReplacesEarlier => &[],
+            Promise::OnlyWinner(checked) | Promise::Touches(checked) => checked,
+        }
+    }
+}
+
+/// What the owners have said about one write.
+#[derive(Debug)]
+pub(crate) struct Hearing {
+    pub(super) promise: Promise,
+    read: Asks,
+    /// The owners that may still testify as witnesses.
+    awaited: PerOwner<NodeId>,
+    /// How many more witnesses must testify.
+    pub(super) lacking: u8,
+    /// The objects of the owners that had a write which the coordinator had not seen.
+    pub(super) missed: Vec<Object>,
+}
+
+impl Hearing {
+    /// The coordinator needs no inquiry: its delta has all that it knew.
+    pub(super) fn new(
+        cx: &Context<'_>,
+        address: &Address,
+        who: &RequestNodes,
+        counted: Counted,
+        promise: Promise,
+    ) -> Hearing {
+        let r = majority(who.owners.len());
+        let mut awaited = who.owners.clone();
+        awaited.retain(|owner| *owner != who.me);
+        let is_witness = awaited.len() < who.owners.len() && is_witness(cx, address, (r, counted));
+        Hearing {
+            promise,
+            read: match counted {
+                Counted::All => Asks::Object { r },
+                Counted::Region | Counted::EachRegion => Asks::ObjectInRegion { r },
+            },
+            awaited,
+            lacking: r - u8::from(is_witness),
+            missed: Vec::new(),
+        }
+    }
+
+    pub(super) fn inquiry(&self) -> Inquiry {
+        Inquiry {
+            read: self.read,
+            checked: self.promise.checked().to_vec(),
+        }
+    }
+
+    /// A missed write counts whoever reports it: owners of another ring or region may be the only ones that two writes share.
+    pub(super) fn hear(&mut self, from: NodeId, testimony: Testimony) {
+        self.missed.extend(testimony.missed.map(|object| *object));
+        if testimony.is_witness
+            && let Some(place) = self.awaited.iter().position(|owner| *owner == from)
+        {
+            self.awaited.remove(place);
+            self.lacking = self.lacking.saturating_sub(1);
+        }
+    }
+
+    /// Whether enough witnesses have testified.
+    pub(super) fn verdict(&self, is_round_over: bool) -> Verdict {
+        match self.lacking {
+            0 => Verdict::Met,
+            _ if is_round_over => Verdict::Unreachable,
+            _ => Verdict::Pending,
+        }
+    }
+}
+
+/// Joins a peer's delta into the replica, and answers its inquiry.
+pub(super) fn store_and_testify(
+    cx: &mut Context<'_>,
+    address: &Address,
+    delta: Delta,
+    inquiry: Option<Inquiry>,
+) -> Result<Testimony, Failure> {
+    let Some(Inquiry { read, checked }) = inquiry else {
+        cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+        return Ok(Testimony::default());
+    };
+    let mut is_witness = quorum_of(read).is_some_and(|quorum| is_witness(cx, address, quorum));
+    let before = (!checked.is_empty()).then(|| stored(cx, address)).transpose()?;
+    // A delete leaves no version. Only the absence of what it has replaced shows it.
+    let mut was_replaced = before.as_ref().is_some_and(|before| has_replaced(before, &checked));
+    if before
+        .as_ref()
+        .is_some_and(|before| delta.dots.is_subset(before.context()))
+    {
+        // A repair has brought this write already, so nothing shows whether it came first.
+        (is_witness, was_replaced) = (false, false);
+    }
+    let applied = cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+    let missed = if was_replaced || applied.has_others {
+        Some(Box::new(before.map_or_else(|| stored(cx, address), Ok)?))
+    } else {
+        None
+    };
+    Ok(Testimony { is_witness, missed })
+}
+
+/// Whether some write has replaced or deleted one of these versions.
+pub(super) fn has_replaced(object: &Object, versions: &[Dot]) -> bool {
+    let is_live = |dot: &Dot| object.versions().binary_search_by_key(dot, |(live, _)| *live).is_ok();
+    versions
+        .iter()
+        .any(|dot| object.context().contains(*dot) && !is_live(dot))
+}
+
+fn is_witness(cx: &Context<'_>, address: &Address, (r, counted): (u8, Counted)) -> bool {
+    !cx.store.is_recovering(address.partition) && cx.store.counts_in_read(cx.cluster, address.partition, r, counted)
+}
+
+fn stored(cx: &mut Context<'_>, address: &Address) -> Result<Object, Failure> {
+    let stored = cx.store.read_to_write(address);
+    stored.map_err(|error| {
+        cx.store
+            .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)
+    })
+}
