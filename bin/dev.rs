@@ -18,6 +18,9 @@ pub(crate) struct Dev {
     /// Keep the data in this directory [default: a temporary one, which is deleted at the end]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Allow an address beyond loopback, where anybody who reaches the node can read and change everything
+    #[arg(long)]
+    insecure: bool,
 }
 
 /// Arguments of `annulus serve`, so that both commands check them in the same way.
@@ -31,7 +34,7 @@ impl Dev {
     pub(crate) fn run(self) -> Result<ExitCode, ConfigError> {
         let temporary = std::env::temp_dir().join(format!("annulus-dev-{}", std::process::id()));
         let directory = self.data_dir.as_deref().unwrap_or(&temporary);
-        let config = configuration(&self.http, directory)?;
+        let config = configuration(&self.http, directory, self.insecure)?;
         let kept = match self.data_dir {
             Some(_) => format!("its data is in {}", directory.display()),
             None => "its data is deleted when it stops".to_owned(),
@@ -60,7 +63,7 @@ fn greet(address: &str, kept: &str) {
 }
 
 /// One copy of each key, and a free port for other nodes, of which there are none.
-fn configuration(http: &Endpoint, directory: &Path) -> Result<Config, ConfigError> {
+fn configuration(http: &Endpoint, directory: &Path, insecure: bool) -> Result<Config, ConfigError> {
     let (http, directory) = (http.to_string(), directory.as_os_str());
     let options = [
         "--name",
@@ -82,7 +85,8 @@ fn configuration(http: &Endpoint, directory: &Path) -> Result<Config, ConfigErro
     ];
     // Nobody balances load over a single node.
     let quiet = ["--log", "warn", "--drain-delay", "0s"].map(std::ffi::OsStr::new);
-    let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet));
+    let insecure = insecure.then_some("--insecure".as_ref());
+    let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet).chain(insecure));
     // In a shell for client commands, this variable names an administrator's certificate.
     let environment = |variable: &str| std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE");
     Config::load_with(serve.arguments, environment, annulus_config::memory_limit())

@@ -111,6 +111,7 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
         let config = &config;
         let signals = Signals::listen().map_err(system("listening for signals"))?;
         let mut directory = DataDirectory::open(&config.data_dir, config.name.as_str())?;
+        annulus_commands::files::make_private(&config.data_dir).map_err(system("protecting the data"))?;
         let engine = EngineKind::choose(config.engine, &directory)?;
         let http = listen("--http", &config.http).await?;
         let peer = listen("--peer", &config.peer).await?;

@@ -1,4 +1,6 @@
-# Three nodes on this machine: docker compose -f packaging/compose.yaml up
+# Three nodes on this machine:
+#   docker compose -f packaging/compose.yaml up --detach
+#   docker compose -f packaging/compose.yaml exec n1 /annulus init --nodes 3   (only the first time)
 # They serve on http://127.0.0.1:8101, 8102 and 8103.
 # They have no certificates, so anybody who reaches them can read and change everything, and they warn of that. Their ports are
 # published only on 127.0.0.1. Before you publish them on another address, follow docs/security.md.
@@ -23,7 +25,7 @@ services:
       ANNULUS_ADVERTISE_HTTP: 127.0.0.1:8101
       ANNULUS_ADVERTISE_PEER: n1:7101
       ANNULUS_JOIN: n1:7101,n2:7101,n3:7101
-      ANNULUS_BOOTSTRAP_EXPECT: 3 # Only while the cluster forms. Remove this line afterwards.
+      ANNULUS_INSECURE: "true" # Only these containers and this machine reach the ports.
   n2:
     <<: *node
     depends_on: [n1]

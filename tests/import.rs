@@ -92,21 +92,13 @@ fn an_export_of_a_sloppy_bucket_from_a_single_stale_node_warns() {
         let arguments = ["export", directory, "--bucket", "b", "--url", &url];
         run(&[&arguments, more].concat())
     };
-    assert_eq!(
-        export(&["--sloppy", "false", "--deadline", "1s"]).status.code(),
-        Some(1)
-    );
-    let warns = |copy: &std::process::Output| {
-        assert_eq!(copy.status.code(), Some(0));
-        String::from_utf8_lossy(&copy.stderr).contains("warning: the copy may lack keys")
-    };
+    assert_eq!(export(&["--deadline", "1s"]).status.code(), Some(1));
     let keys = || tree(Path::new(directory)).into_keys().collect::<Vec<_>>();
-    assert!(warns(&export(&[])));
+    assert!(export(&["--sloppy", "true"]).status.success());
     assert_eq!(keys(), ["old"]);
     cluster.restart(1);
     cluster.restart(2);
-    // The first node may not have caught up yet.
-    eventually("a copy without a warning", || !warns(&export(&[])));
+    assert!(export(&[]).status.success());
     assert_eq!(keys(), ["new", "old"]);
 }
 

@@ -11,6 +11,7 @@ mod backup;
 mod cli;
 mod client;
 mod damage;
+mod defaults;
 mod disks;
 mod examples;
 mod explanations;

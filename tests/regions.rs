@@ -178,24 +178,33 @@ fn set_keeps_other_settings_and_declare_says_what_it_has_reset() {
 }
 
 #[test]
-fn set_says_which_levels_follow_new_regions() {
-    let cluster = Cluster::start_with(1, &["--region", "eu"]);
-    annulus(&cluster, "bucket declare b --r quorum --w quorum");
-    let said = annulus(&cluster, "bucket set b --regions eu=1 --w quorum --wait");
-    assert!(said.contains("the default of r is local_quorum"), "{said}");
+fn a_second_region_needs_w_and_r_follows_it() {
+    let cluster = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us"]);
     let levels = || json!(["r", "w"].map(|name| cluster.get(0, "/v1/buckets/b").json()[name].clone()));
-    assert_eq!(levels(), json!(["local_quorum", "quorum"]));
+    let both = br#"{"regions":{"eu":1,"us":1}}"#;
+    annulus(&cluster, "bucket declare b --regions eu=1 --wait");
+    assert_eq!(levels(), json!(["quorum", "quorum"]));
+    for method in ["PUT", "PATCH"] {
+        let refused = cluster.request(0, method, "/v1/buckets/b", &[], both);
+        let detail = refused.json()["detail"].to_string();
+        let lists_all = ["`quorum`", "`each_quorum`", "`local_quorum`"]
+            .iter()
+            .all(|level| detail.contains(level));
+        assert!(refused.status == 400 && lists_all, "{detail}");
+    }
 
-    annulus(&cluster, "bucket set b --r quorum");
-    let said = annulus(&cluster, "bucket set b --regions eu=1 --wait");
-    assert!(!said.contains("local_quorum"), "{said}");
+    annulus(&cluster, "bucket set b --regions eu=1,us=1 --w each_quorum --wait");
+    assert_eq!(levels(), json!(["local_quorum", "each_quorum"]));
+    assert_eq!(cluster.put(0, "/v1/buckets/b", both).status, 200);
+    assert_eq!(levels(), json!(["local_quorum", "each_quorum"]));
+    annulus(&cluster, "bucket set b --w quorum");
     assert_eq!(levels(), json!(["quorum", "quorum"]));
 }
 
 #[test]
 fn listings_batches_and_feeds_of_a_region_that_is_cut_off_say_that_it_is_behind() {
     let mut cluster = Cluster::start_in_regions(tempfile::tempdir().unwrap(), &["eu", "us"]);
-    annulus(&cluster, "bucket declare b --regions eu=1,us=1 --wait");
+    annulus(&cluster, "bucket declare b --regions eu=1,us=1 --w local_quorum --wait");
     assert_eq!(cluster.put(0, "/v1/kv/b/k?w=all", b"v").status, 204);
     let said = |cluster: &Cluster| {
         let lines = r#"{"op":"get","bucket":"b","key":"k"}"#;

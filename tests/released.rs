@@ -266,7 +266,12 @@ fn declared(expected: &Value) -> impl Iterator<Item = &Value> {
 fn check_declarations(cluster: &Cluster, node: usize, expected: &Value) {
     for declared in declared(expected) {
         let path = format!("/v1/buckets/{}", declared["bucket"].as_str().unwrap());
-        assert_eq!(cluster.get(node, &path).json(), *declared);
+        let mut shown = cluster.get(node, &path).json();
+        // That is not stored, and earlier versions have shown it only for strong buckets.
+        if declared.get("survives").is_none() {
+            shown.as_object_mut().unwrap().remove("survives");
+        }
+        assert_eq!(shown, *declared);
     }
 }
 

@@ -264,7 +264,7 @@ fn nothing_is_undone_while_a_region_is_dark() {
         &cluster,
         "PUT buckets/b",
         &[],
-        r#"{"conflicts":"lww","regions":{"eu":1,"us":1}}"#,
+        r#"{"conflicts":"lww","regions":{"eu":1,"us":1},"w":"local_quorum"}"#,
     );
     eventually("the bucket", || {
         cluster.put(0, "/v1/kv/b/k?w=all", b"good").status == 204

@@ -447,7 +447,7 @@ fn commands_take_a_token_from_a_file_as_editors_save_it() {
 }
 
 #[test]
-fn a_node_without_a_certificate_ignores_tokens_and_warns_beyond_loopback() {
+fn a_node_without_a_certificate_ignores_tokens_and_needs_insecure_beyond_loopback() {
     let mut cluster = Cluster::start(1);
     let wrong = [("authorization", "Bearer wrong")];
     assert_eq!(cluster.request(0, "PUT", "/v1/kv/b/k", &wrong, b"v").status, 204);
@@ -458,6 +458,11 @@ fn a_node_without_a_certificate_ignores_tokens_and_warns_beyond_loopback() {
     let peer = cluster.flag(0, "--peer");
     cluster.add_flag(0, "--advertise-peer", &peer);
     cluster.set_flag(0, "--peer", "0.0.0.0:0");
+    for port in ["http", "peer"] {
+        let check = format!("config check --name n1 --data-dir d --{port} 0.0.0.0:1 --advertise-{port} 127.0.0.1:1");
+        assert!(fail(&check).contains("--insecure"));
+    }
+    cluster.add_switch(0, "--insecure");
     cluster.restart(0);
     for text in [status(&cluster), cluster.log(0)] {
         assert!(

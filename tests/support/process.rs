@@ -241,6 +241,11 @@ impl Cluster {
             .extend([flag.to_owned(), value.to_owned()]);
     }
 
+    /// Adds a flag without a value for a node's next start.
+    pub(crate) fn add_switch(&mut self, index: usize, flag: &str) {
+        self.processes[index].arguments.push(flag.to_owned());
+    }
+
     /// Removes a flag for a node's next start.
     pub(crate) fn remove_flag(&mut self, index: usize, flag: &str) {
         let arguments = &mut self.processes[index].arguments;

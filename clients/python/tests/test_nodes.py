@@ -227,7 +227,7 @@ def test_bucket_with_regions_says_which_one_has_answered(client: Client) -> None
     bucket = client.bucket("regional")
     bucket.declare(regions={"default": 3}, home="default")
     (declared,) = (declared for declared in client.buckets() if declared["bucket"] == "regional")
-    assert (declared["regions"], declared["home"], declared["r"]) == ({"default": 3}, "default", "local_quorum")
+    assert (declared["regions"], declared["home"], declared["r"]) == ({"default": 3}, "default", "quorum")
     bucket.put("k", 1, w="each_quorum")
     entry = bucket.read("k", r="local_quorum")
     assert (entry.value, entry.region) == (1, "default")

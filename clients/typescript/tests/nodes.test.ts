@@ -184,7 +184,7 @@ test("a bucket with regions says which one has answered", async () => {
   await bucket.declare({ regions: { default: 3 }, home: "default" });
   const declaration = (await client.buckets()).find((declaration) => declaration.bucket === "regional");
   const { regions, home, r } = declaration ?? {};
-  assert.deepEqual({ regions, home, r }, { regions: { default: 3 }, home: "default", r: "local_quorum" });
+  assert.deepEqual({ regions, home, r }, { regions: { default: 3 }, home: "default", r: "quorum" });
   await bucket.put("k", 1, { w: "each_quorum" });
   const entry = await bucket.read("k", { r: "local_quorum" });
   assert.deepEqual([entry.value, entry.region], [1, "default"]);

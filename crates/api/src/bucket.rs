@@ -34,7 +34,7 @@ pub enum Consistency {
     Strong,
 }
 
-/// What a strong bucket can lose, and still serve all keys.
+/// What a bucket can lose without losing an acknowledged write, while requests without options go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
@@ -43,7 +43,7 @@ pub enum Survives {
     Region,
     /// Any one node.
     Node,
-    /// It has fewer than three copies, and needs all of them.
+    /// It has fewer than three copies, or `r` and `w` leave none to spare.
     Nothing,
 }
 
@@ -63,7 +63,7 @@ pub struct Bucket {
     /// Whether reads and writes are linearizable. It can change only while the bucket has no keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<Consistency>,
-    /// What a strong bucket can lose. Ignored when a bucket is declared.
+    /// What the bucket can lose. Ignored when a bucket is declared.
     #[serde(default, skip_serializing)]
     pub survives: Option<Survives>,
     /// The change of the ring that is moving the bucket. Ignored when a bucket is declared.
@@ -130,9 +130,8 @@ pub struct Declaration {
     /// `strong` if reads and writes are linearizable. Left out for an eventual bucket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consistency: Option<Consistency>,
-    /// What a strong bucket can lose, and still serve all keys. Left out for an eventual bucket.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub survives: Option<Survives>,
+    /// What the bucket can lose, and still serve all keys.
+    pub survives: Survives,
     /// Number of replicas of each key.
     #[cfg_attr(feature = "openapi", schemars(range(min = 1)))]
     pub n: u8,

@@ -26,7 +26,7 @@ fn round_trip(operation: &str, sent: &Value) -> Value {
         "revocations" => again::<Revocations>(sent),
         "security" => again::<SecurityReport>(sent),
         "backupSurvey" => again::<BackupSurvey>(sent),
-        "cluster" => again::<Cluster>(sent),
+        "cluster" | "init" => again::<Cluster>(sent),
         "ring" => again::<Ring>(sent),
         "locate" => again::<Location>(sent),
         "planRing" | "changeRing" => again::<RingPlan>(sent),

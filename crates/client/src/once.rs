@@ -1,4 +1,4 @@
-//! Makes a write to a strong bucket take effect once, however often it is sent. Eventual buckets ignore an `Idempotency-Key`, so the client
+//! Makes a write to a strong bucket take effect once, however often it is sent. Eventual buckets recognise no retry, so the client
 //! must know which kind a bucket is.
 
 use std::{

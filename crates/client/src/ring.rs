@@ -67,6 +67,19 @@ impl Client {
         Ok(changes.changes)
     }
 
+    /// Forms a cluster of the `nodes` empty nodes that know each other. If the cluster exists, this only returns it.
+    ///
+    /// # Errors
+    /// The status is 503 until the cluster has formed, and 400 if more nodes know each other.
+    pub async fn init(&self, nodes: usize) -> Result<Cluster, Error> {
+        let call = call(
+            "init".to_owned(),
+            Method::POST,
+            format!("/v1/cluster/init?nodes={nodes}"),
+        );
+        self.transport.call(call).await?.expect_json()
+    }
+
     /// Returns the state of a change of the ring.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use annulus_client::{
     RingChange, Survives,
 };
 
-use self::warnings::{running_change, warn_of_deletion, warn_of_local_levels, warn_of_settings};
+use self::warnings::{running_change, warn_of_deletion, warn_of_settings};
 use super::{failure::Failure, output, ring_change, table::Table, target::Target};
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -283,12 +283,7 @@ impl Wait {
 }
 
 /// Waits if asked to, and then shows a bucket that was just declared.
-pub(super) async fn show_declared(
-    client: &Client,
-    mut declared: Declaration,
-    wait: Wait,
-    target: &Target,
-) -> Result<(), Failure> {
+async fn show_declared(client: &Client, mut declared: Declaration, wait: Wait, target: &Target) -> Result<(), Failure> {
     let change = match wait {
         Wait::No => None,
         Wait::Yes { .. } if declared.change.is_some() => declared.change.take(),
@@ -379,16 +374,8 @@ impl Set {
             return Err(Failure::Usage(text.to_owned()));
         }
         let client = self.target.client()?;
-        let before = match patch.regions {
-            // If this fails, the patch says why.
-            Patch::Set(_) => declaration_of(&client, &self.name).await.ok().flatten(),
-            Patch::Keep | Patch::Reset => None,
-        };
         let wait = Wait::before_declaring(&client, self.wait).await;
         let declared = client.set_bucket(&self.name, &patch).await?;
-        if let Some(before) = before {
-            warn_of_local_levels(&before, &declared, &changed);
-        }
         warn_of_settings(&client, &declared, &changed).await;
         show_declared(&client, declared, wait, &self.target).await
     }

@@ -56,8 +56,8 @@ use crate::{files, units::LARGEST_VALUE_BYTES};
 /// values. Run an interrupted export again to continue: files that are up to date are skipped. Keys that are written or
 /// deleted during the export may be missing from it or included.
 ///
-/// If too few owners of the keys answer, the command prints a warning: the copy may lack keys, or contain deleted ones.
-/// With --sloppy false it waits for the owners instead, and fails after the deadline.
+/// If too few owners of the keys answer, the command waits for them, and fails after the deadline. With --sloppy true it
+/// goes on instead, and the copy may lack keys, or contain deleted ones.
 ///
 /// A key that is not a valid path below DIR is reported as failed. Such keys have an empty part, a part . or .., or a NUL
 /// byte.

@@ -85,6 +85,21 @@ pub fn create_folders(folder: &Path, mode: u32) -> io::Result<()> {
     missing.into_iter().try_for_each(|new| sync_folder(folder_of(new)))
 }
 
+/// Lets only its owner into a folder. A folder of another user cannot be changed, and is accepted unless all users may enter it.
+pub fn make_private(folder: &Path) -> io::Result<()> {
+    let mode = folder.metadata()?.mode();
+    if mode & 0o077 == 0 {
+        return Ok(());
+    }
+    match fs::set_permissions(folder, fs::Permissions::from_mode(mode & !0o077)) {
+        Err(error) if mode & 0o007 != 0 => Err(io::Error::other(format!(
+            "all users of this machine could read {}, and that cannot be changed: {error}; use a directory of this user",
+            folder.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// The folder that a file is in.
 pub fn folder_of(path: &Path) -> &Path {
     match path.parent() {

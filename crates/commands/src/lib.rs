@@ -34,6 +34,7 @@ mod export;
 mod failure;
 mod get;
 mod import;
+mod init;
 mod keys;
 mod link;
 mod list;
@@ -116,6 +117,10 @@ pub enum Command {
     /// Make, renew or revoke the certificates of nodes and administrators
     #[command(subcommand)]
     Cert(cert::Cert),
+    /// Form a cluster of new nodes, once
+    ///
+    /// Nodes with empty data directories wait for this. On a cluster that exists, it changes nothing.
+    Init(init::Init),
     /// Show the nodes of the cluster, and whether they are alive and ready
     ///
     /// MISSING is the number of writes that other nodes have and this node lacks. It should fall to 0 within seconds.
@@ -191,6 +196,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Bucket(bucket) => bucket.run().await,
         Command::Account(account) => account.run().await,
         Command::Cert(cert) => cert.run().await,
+        Command::Init(init) => init.run().await,
         Command::Status(status) => status.run().await,
         Command::Regions(regions) => regions.run().await,
         Command::Repair(repair) => repair.run().await,

@@ -139,6 +139,9 @@ options! {
         /// The data directory was copied here after a clean stop, and the original has not been used since; use it for one start only
         #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
         moved: bool,
+        /// Listen beyond loopback without a certificate, so that anybody who reaches the node can read and change everything
+        #[arg(value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+        insecure: bool,
         /// File with this node's key, certificate and authority, or a directory with tls.key, tls.crt and ca.crt; both ports then need TLS, and clients need credentials
         #[arg(value_name = "FILE")]
         certificate: PathBuf,

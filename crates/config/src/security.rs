@@ -1,6 +1,6 @@
 //! Sets up whom a node trusts, from its configuration.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use annulus_security::{AllowPlain, Audit, CredentialsError, Port, Security};
@@ -26,7 +26,7 @@ pub enum Plain {
 /// Reads and checks the certificates, if the node has any.
 pub fn load(config: &Config) -> Result<Security, ConfigError> {
     let Some(path) = &config.certificate else {
-        return Ok(Security::default());
+        return refuse_open_ports(config).map(|()| Security::default());
     };
     let allow_plain = AllowPlain {
         clients: matches!(config.allow_plain, Plain::Clients | Plain::All),
@@ -44,6 +44,25 @@ pub fn load(config: &Config) -> Result<Security, ConfigError> {
     }
 }
 
+/// A name that has no address is left to the attempt to listen on it.
+fn refuse_open_ports(config: &Config) -> Result<(), ConfigError> {
+    for (option, endpoint) in [("http", &config.http), ("peer", &config.peer)] {
+        let mut addresses = endpoint.to_string().to_socket_addrs().into_iter().flatten();
+        if config.insecure != Some(true) && addresses.any(is_exposed) {
+            let detail = format!(
+                "without a certificate, anybody who reaches {endpoint} could read and change everything; set --certificate \
+                 (`annulus cert cluster` makes one), or --insecure if the network is protected in another way"
+            );
+            return Err(ConfigError::new(option, &detail));
+        }
+    }
+    Ok(())
+}
+
+fn is_exposed(address: SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
+}
+
 fn unusable(place: &str, path: &Path, why: &CredentialsError) -> ConfigError {
     let mut error = ConfigError::new(place, &format!("cannot use {}: {why}", path.display()));
     error.may_pass = why.may_pass();
@@ -52,9 +71,7 @@ fn unusable(place: &str, path: &Path, why: &CredentialsError) -> ConfigError {
 
 /// For a node that listens for clients and for peers at these addresses.
 pub fn start(config: &Config, listening: [(Port, SocketAddr); 2]) -> Result<Security, ConfigError> {
-    let exposed = listening
-        .into_iter()
-        .filter(|(_, address)| !address.ip().to_canonical().is_loopback());
+    let exposed = listening.into_iter().filter(|(_, address)| is_exposed(*address));
     let exposed = exposed.map(|(port, address)| (port, address.to_string())).collect();
     let security = load(config)?.listening(exposed, config.http_address().host());
     if config.certificate.is_none() && config.audit_log.is_none() {

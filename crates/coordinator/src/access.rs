@@ -103,8 +103,8 @@ pub struct Revocation {
 /// Who may use a node at one moment. The node makes a new one for each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
-    /// Whether the node has compared its accounts with those of other members since it started, or has given up waiting for them. Before
-    /// that, it can neither accept nor refuse a token.
+    /// Whether the node has compared its accounts with those of other members since it started, or has given up waiting for them, and is
+    /// not cut off from all of them. Otherwise it can neither accept nor refuse a token.
     pub is_current: bool,
     /// The accounts, also expired ones.
     pub accounts: BTreeMap<TokenHash, Arc<AccountView>>,

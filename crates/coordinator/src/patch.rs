@@ -72,14 +72,9 @@ impl BucketPatch {
         let regions = self.regions_after(present.regions.as_ref())?;
         // With regions, `n` is only their sum.
         let has_own_n = regions.is_none() && present.regions.is_none();
-        // A level that is the default follows it if the bucket gets or loses its regions. Otherwise `quorum` must stay, also without regions,
-        // because these return if a move is cancelled.
-        let gets_regions = present.regions.is_none() && regions.is_some();
-        let chosen = |level| match level {
-            Level::LocalQuorum => None,
-            Level::Quorum if gets_regions => None,
-            other => Some(other),
-        };
+        // Without regions, the majority of one region is the majority of all copies, which is the default.
+        let has_regions = regions.is_some();
+        let chosen = |level| (has_regions || level != Level::LocalQuorum).then_some(level);
         let consistency = self
             .consistency
             .over(config.placement.is_strong().then_some(Consistency::Strong));

@@ -41,12 +41,16 @@ pub enum Counted {
 }
 
 impl Level {
-    /// The level of a bucket that declares none. If the ring defines its placement, the bucket may have regions now or later.
-    pub fn default_of(placement: Placement) -> Level {
-        if placement.is_definable() {
-            Level::LocalQuorum
-        } else {
-            Level::Quorum
+    /// The cheapest level of reads that sees writes of this level, if a key has `n` copies. No cheap level sees all writes of
+    /// `local_quorum`, so it stays within its region, too.
+    #[must_use]
+    pub fn seen_by(self, n: u8) -> Level {
+        match self {
+            Level::Count(count) => Level::Count(n + 1 - count.clamp(1, n)),
+            Level::One => Level::All,
+            Level::Quorum => Level::Quorum,
+            Level::All => Level::One,
+            Level::LocalQuorum | Level::EachQuorum => Level::LocalQuorum,
         }
     }
 
@@ -406,8 +410,8 @@ pub struct BucketView {
     pub change: Option<u64>,
     /// Whether the bucket is declared. Others are listed because they hold keys.
     pub is_declared: bool,
-    /// What a strong bucket can lose and still take writes. `None` for an eventual one.
-    pub survives: Option<annulus_api::Survives>,
+    /// What the bucket can lose without losing a write or failing a request.
+    pub survives: annulus_api::Survives,
     /// Whether it is strong, and a link has left out its keys.
     pub lacks_keys: bool,
 }

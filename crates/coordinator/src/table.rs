@@ -78,6 +78,8 @@ pub enum Request {
     Regions,
     /// `GET /v1/traffic`.
     Traffic,
+    /// `POST /v1/cluster/init`, with the number of nodes.
+    Init(usize),
     /// `POST /v1/cluster/plan`.
     PlanRing(api::RingChange),
     /// `POST /v1/cluster/changes`.
@@ -216,6 +218,7 @@ impl Request {
             },
             Request::Replication | Request::Traffic | Request::Events => question(Needs::Monitor),
             Request::RingChanges | Request::RingChange(_) => question(Needs::Monitor),
+            Request::Init(_) => named("init", Needs::Admin),
             Request::PlanRing(_) => question(Needs::Admin),
             Request::ChangeRing(_) => audited("change ring"),
             Request::CancelRingChange(_) => audited("cancel ring change"),

@@ -163,7 +163,8 @@ impl Caller {
             (Claim::OwnToken, _) => Ok(Identity::ThisProcess),
             (Claim::Token(token), _) => security.with_access(|access| match access.accounts.get(&token) {
                 _ if !access.is_current => Err(Failure::NotReady {
-                    reason: "it has just started, and does not know the accounts yet".to_owned(),
+                    reason: "it has just started or reaches no other node, so it may not know the present accounts"
+                        .to_owned(),
                 }),
                 Some(account) if account.is_expired => Err(refuse(format!("account {} has expired", account.name))),
                 Some(account) => Ok(Identity::Account(Arc::clone(account))),

@@ -9,10 +9,14 @@ use std::sync::{
 use bytes::Bytes;
 
 use crate::limits::{Limits, PAGE_BYTES};
+use crate::problem::{OVERLOADED, Problem};
 use crate::read_turns::ReadTurns;
 
 /// The requests in progress that operators may have beyond the limit.
 const FOR_OPERATORS: usize = 16;
+
+/// A smaller answer is not counted: it fits into the memory that is planned for its connection.
+pub(crate) const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
 /// Counts and their limits, shared by all threads that serve clients.
 #[derive(Debug)]
@@ -22,6 +26,7 @@ pub(crate) struct Gate {
     feeds: Counted,
     bytes: Counted,
     page_bytes: Counted,
+    answer_bytes: Counted,
     pub(crate) read_turns: ReadTurns,
 }
 
@@ -70,6 +75,8 @@ impl Gate {
             feeds: Counted::new(limits.max_feeds()),
             bytes: Counted::new(limits.max_inflight_bytes),
             page_bytes: Counted::new(limits.max_inflight_bytes.max(PAGE_BYTES)),
+            // The reads that have a turn take one half. The other one is for slow clients.
+            answer_bytes: Counted::new(limits.max_inflight_bytes.saturating_mul(2)),
             read_turns: ReadTurns::new(limits),
         })
     }
@@ -123,6 +130,25 @@ impl Gate {
             gate: Arc::clone(self),
             bytes: 0,
         }
+    }
+
+    /// Counts the answer to a read until it was sent. The last one that is admitted may exceed the limit, so none is too large.
+    pub(crate) fn unsent(self: &Arc<Self>, answer: Bytes) -> Result<Bytes, Problem> {
+        if answer.len() < LARGE_ANSWER_BYTES {
+            return Ok(answer);
+        }
+        let most = self.answer_bytes.most.saturating_add(answer.len() - 1);
+        if !self.answer_bytes.add_within(answer.len(), most) {
+            let detail = "the node's memory for answers is used up by clients that have not read theirs; retry";
+            return Err(OVERLOADED.because(detail).fact("outcome", "none"));
+        }
+        let gate = Arc::clone(self);
+        Ok(Bytes::from_owner(Unsent { answer, gate }))
+    }
+
+    /// Whether unsent answers take half of their memory, so that no client should ask for several at once.
+    pub(crate) fn has_many_unsent(&self) -> bool {
+        self.answer_bytes.get() >= self.answer_bytes.most / 2
     }
 
     /// The number of open connections.
@@ -213,6 +239,23 @@ struct HeldPage {
 impl AsRef<[u8]> for HeldPage {
     fn as_ref(&self) -> &[u8] {
         &self.page
+    }
+}
+
+struct Unsent {
+    answer: Bytes,
+    gate: Arc<Gate>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.answer
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.gate.answer_bytes.subtract(self.answer.len());
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Keyed {
     given: Result<(String, Duration), Problem>,
     /// A hash of all that decides what the request does, except for its path and its body.
     head: u128,
+    /// Whether it has `Idempotency-TTL`. Libraries add that to a key of their own, and do not rely on it in an eventual bucket.
+    is_tentative: bool,
 }
 
 impl Keyed {
@@ -40,6 +42,7 @@ impl Keyed {
             Box::new(Keyed {
                 given: parse(&head.headers),
                 head: hash_head(head),
+                is_tentative: head.headers.has(TTL),
             })
         })
     }
@@ -51,7 +54,24 @@ impl Keyed {
         Keyed {
             given: self.given.clone().map(numbered),
             head: self.head.wrapping_add(place.into()),
+            is_tentative: self.is_tentative,
         }
+    }
+
+    /// An eventual bucket would do a repeated request twice, so it refuses a client that relies on the key.
+    pub(crate) async fn check_bucket<S: Service>(
+        &self,
+        connection: &Rc<Connection<S>>,
+        bucket: &Bucket,
+    ) -> Result<(), Problem> {
+        if self.is_tentative || buckets::is_strong(connection, bucket).await? {
+            return Ok(());
+        }
+        let detail = format!(
+            "{KEY}: only a strong bucket recognises a retry, and {bucket} is eventual; leave the header out, or use a strong bucket; \
+             nothing was done"
+        );
+        Err(INVALID_HEADER.because(detail).fact("header", KEY.as_str()))
     }
 
     /// Adds the rest of the request. A batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
@@ -61,6 +81,7 @@ impl Keyed {
         (bucket, key): (&Bucket, &[u8]),
         body: &[u8],
     ) -> Result<Option<Box<Idempotency>>, Problem> {
+        self.check_bucket(connection, bucket).await?;
         let (given, lifetime) = match self.given {
             Ok(given) => given,
             Err(problem) if buckets::is_strong(connection, bucket).await? => return Err(problem),

@@ -13,6 +13,7 @@ use crate::{
     activity::Phase,
     body::RequestBody,
     gate::Entered,
+    gate::LARGE_ANSWER_BYTES,
     metrics::Route,
     metrics::increment,
     problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
@@ -41,7 +42,18 @@ pub(crate) async fn answer<S: Service>(
     let is_last = version == Version::HTTP_10 && !has_keep_alive(&head.headers);
     let sharing = connection.server.limits.sites.sharing(&head.headers);
     let body = RequestBody::new(body, Rc::clone(&connection.activity));
-    let (route, handled) = check_and_dispatch(&connection, &mut head, body).await;
+    let (route, mut handled) = check_and_dispatch(&connection, &mut head, body).await;
+    // Pages of changes have a limit of their own, and operators must see why a node is overloaded.
+    if let Ok(Body::Full(answer)) = handled.as_mut().map(Response::body_mut)
+        && answer.len() >= LARGE_ANSWER_BYTES
+        && is_read
+        && matches!(route, Route::ReadKey | Route::List)
+    {
+        match connection.server.gate.unsent(std::mem::take(answer)) {
+            Ok(counted) => *answer = counted,
+            Err(problem) => handled = Err(problem),
+        }
+    }
     let status = handled.as_ref().map_or_else(Problem::status, Response::status);
     if handled.as_ref().is_err_and(Problem::is_overload) {
         increment(&connection.server.metrics.overloaded);

@@ -55,6 +55,8 @@ enum Ballot {
 pub(crate) struct Founding {
     me: Founder,
     expect: usize,
+    /// See [`Candidate::invites`].
+    invites: bool,
     replicas: u8,
     partitions: Partitions,
     ballot: Ballot,
@@ -65,6 +67,7 @@ impl Founding {
         Self {
             me,
             expect,
+            invites: false,
             replicas,
             partitions,
             ballot: Ballot::Open,
@@ -76,10 +79,19 @@ impl Founding {
         Self {
             me,
             expect: vote.founders().len(),
+            invites: false,
             replicas: vote.replicas(),
             partitions: vote.partitions(),
             ballot: Ballot::Stored(vote),
         }
+    }
+
+    /// Takes the number of founders from `annulus init`. If it was this node that got the command, it `invites` the others.
+    pub(crate) fn expect(&mut self, founders: usize, invites: bool) {
+        if self.vote().is_none() && (invites || !self.invites) {
+            self.expect = founders;
+        }
+        self.invites |= invites;
     }
 
     /// The vote, even if it is not stored yet: it cannot change once it is cast.
@@ -131,6 +143,7 @@ impl Founding {
         let (expect, replicas, partitions) = (self.expect as u32, self.replicas, self.partitions);
         Candidate {
             expect,
+            invites: self.invites,
             replicas,
             partitions,
             secret: self.me.secret,

@@ -57,11 +57,13 @@ pub enum Formation {
     },
 }
 
-/// A node that was started with `--bootstrap-expect` and has no cluster yet.
+/// A node that is to found a cluster, because of `annulus init` or `--bootstrap-expect`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// How many founders it expects, including itself.
     pub expect: u32,
+    /// Whether it got `annulus init`, which makes the nodes that it knows founders, too.
+    pub invites: bool,
     /// The replication factor it was started with.
     pub replicas: u8,
     /// The number of partitions it was started with.
@@ -91,6 +93,7 @@ const IS_QUIET: u8 = 1 << 4;
 const IS_ALARM: u8 = 1 << 5;
 const HAS_PROPOSAL: u8 = 1;
 const HAS_VOTE: u8 = 1 << 1;
+const INVITES: u8 = 1 << 2;
 
 impl Gossip {
     /// Appends the encoding.
@@ -178,7 +181,9 @@ impl Candidate {
         self.secret.encode(out);
         put_u8(
             out,
-            flag(self.proposal.is_some(), HAS_PROPOSAL) | flag(self.vote.is_some(), HAS_VOTE),
+            flag(self.proposal.is_some(), HAS_PROPOSAL)
+                | flag(self.vote.is_some(), HAS_VOTE)
+                | flag(self.invites, INVITES),
         );
         if let Some(proposal) = &self.proposal {
             out.extend_from_slice(&proposal.0);
@@ -198,7 +203,7 @@ impl Candidate {
         let partitions = crate::vote::decode_partitions(reader)?;
         let secret = Secret::decode(reader)?;
         let flags = reader.u8("candidate")?;
-        if flags > HAS_PROPOSAL | HAS_VOTE {
+        if flags > HAS_PROPOSAL | HAS_VOTE | INVITES {
             return Err(reader.malformed("candidate"));
         }
         let proposal = if flags & HAS_PROPOSAL == 0 {
@@ -213,6 +218,7 @@ impl Candidate {
         };
         Ok(Self {
             expect,
+            invites: flags & INVITES != 0,
             replicas,
             partitions,
             secret,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_ring::{MachineName, Member, NodeId, Partitions};
+use annulus_ring::{MachineName, Member, NodeId, NodeName, Partitions};
 
 use crate::action::Action;
 use crate::detector::{Liveness, Timing};
@@ -132,6 +132,8 @@ pub struct Membership {
     /// The only cluster that this node may enter. `None` if it may enter any.
     bound_to: Option<ClusterId>,
     founding: Option<Founding>,
+    /// Becomes `founding` with `annulus init`. `None` if this node may not found a cluster.
+    unasked: Option<Founding>,
     peers: BTreeMap<NodeId, Peer>,
     /// The members that have a place in the ring. Empty until this node knows a ring.
     ring: BTreeSet<NodeId>,
@@ -174,6 +176,7 @@ impl Membership {
             cluster: known.as_ref().map(|known| (known.cluster, known.key)),
             bound_to: settings.cluster,
             founding: None,
+            unasked: None,
             peers: BTreeMap::new(),
             ring: BTreeSet::new(),
             table_fingerprint: 0,
@@ -267,6 +270,27 @@ impl Membership {
         self.finish(now, out);
     }
 
+    /// `annulus init`: begins to form a cluster of this node and those that it hears, if they are `founders` together. Does nothing
+    /// if one of them has or had a cluster.
+    ///
+    /// # Errors
+    /// The names of these nodes, if their number is another one.
+    pub fn on_init(&mut self, now: Instant, founders: usize, out: &mut Vec<Action>) -> Result<(), Vec<NodeName>> {
+        self.begin(now, out);
+        let heard = || self.peers.values().filter(|peer| peer.liveness() == Liveness::Alive);
+        let is_new = self.cluster().or(self.bound_to).is_none() && heard().all(|peer| peer.cluster.is_none());
+        let records = heard().map(Peer::record).chain([&self.me]);
+        let names: BTreeSet<_> = records.map(|record| record.member.name.clone()).collect();
+        let mut result = Ok(());
+        if is_new && names.len() == founders {
+            self.expect_founders(founders, true);
+        } else if is_new {
+            result = Err(names.into_iter().collect());
+        }
+        self.finish(now, out);
+        result
+    }
+
     /// A peer sent gossip on a connection whose hello was accepted.
     pub fn on_gossip(&mut self, now: Instant, from: NodeId, mut gossip: Gossip, out: &mut Vec<Action>) {
         self.begin(now, out);
@@ -277,6 +301,12 @@ impl Membership {
                 _ => None,
             };
             self.consider_cluster(from, gossip.cluster, welcome, out);
+            if let Some(Formation::Candidate(Candidate {
+                expect, invites: true, ..
+            })) = gossip.formation
+            {
+                self.expect_founders(expect as usize, false);
+            }
             // Only members of this node's cluster may report who belongs to it.
             if gossip.cluster == self.cluster() {
                 self.merge(now, gossip.members.take().unwrap_or_default(), out);
@@ -472,7 +502,7 @@ impl Membership {
             Some(founding) => founding.obstacle(&self.sightings()).into_text(),
             None => match self.bound_to {
                 Some(cluster) => format!("waiting for a member of cluster {cluster} to admit this node again"),
-                None => "waiting for a member of a cluster to admit this node".to_owned(),
+                None => "waiting for a member of a cluster to admit this node, or for `annulus init`".to_owned(),
             },
         };
         let problem = self.peers.values().find_map(|peer| self.problem_with(peer));

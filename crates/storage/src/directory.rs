@@ -748,12 +748,17 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let path = |name| place.path().join(name);
         let open = |name| DataDirectory::open(&path(name), "n1").unwrap();
+        // No `cp`: a child process would hold the locks of other tests for a moment.
         let copy = |from, to| {
-            let copied = std::process::Command::new("cp")
-                .arg("-a")
-                .args([path(from), path(to)])
-                .status();
-            assert!(copied.unwrap().success());
+            fs::create_dir(path(to)).unwrap();
+            for entry in fs::read_dir(path(from)).unwrap().map(Result::unwrap) {
+                let copy = path(to).join(entry.file_name());
+                if entry.path().is_dir() {
+                    fs::create_dir(copy).unwrap();
+                } else {
+                    fs::copy(entry.path(), copy).unwrap();
+                }
+            }
         };
         let mut original = open("original");
         fs::create_dir(original.engine_path("append")).unwrap();

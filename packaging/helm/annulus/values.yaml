@@ -13,7 +13,7 @@ image:
 replicas: 3
 # Copies of each key. It has an effect only while the cluster forms.
 copies: 3
-# Form a new cluster if the volumes of all nodes are empty. Set it to false once the cluster runs. That restarts nothing.
+# Form the cluster with a job that runs `annulus init` at the installation. No upgrade and no restart forms one.
 bootstrap: true
 
 # Options of `annulus serve`, such as `cache-bytes: 512MiB`. docs/operations.md lists them.
@@ -34,7 +34,7 @@ resources:
 # Whether nodes must run apart: required, preferred or none.
 spread:
   zones: preferred
-  machines: preferred
+  machines: required
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -71,7 +71,15 @@ clusterDomain: cluster.local
 # The name of the StatefulSet and of the service for clients. Default: the release's name, with "-annulus" unless it contains that word.
 fullnameOverride: ""
 
-# Choose one of certManager, pemSecret and secret. Without any, all who reach a node can read and change everything.
+# Only the nodes reach each other's peer port. This needs a network plugin that enforces policies.
+networkPolicy:
+  enabled: true
+  # Who reaches the port for clients besides this namespace, as in the `from` of a rule. Default: with certificates all, otherwise nobody.
+  clients: []
+
+# Run without certificates. All who reach a node can then read and change everything.
+insecure: false
+# Otherwise choose one of certManager, pemSecret and secret.
 tls:
   certManager:
     enabled: false

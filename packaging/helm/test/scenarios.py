@@ -151,7 +151,7 @@ def refusal(action: Callable[[], object]) -> str:
 
 def defaults(kubelet: Kubelet) -> None:
     release = Release(kubelet, SLOW_NAMESPACE)
-    release.install()
+    release.install("insecure=true")
     first = release.await_nodes(3)
     zones = {node["name"]: node["zone"] for node in json.loads(release.annulus("status --json"))["nodes"]}
     assert zones == {pod.name: pod.metadata["labels"][ZONE] for pod in first}, zones
@@ -178,11 +178,11 @@ def defaults(kubelet: Kubelet) -> None:
 
 def failures(kubelet: Kubelet) -> None:
     release = Release(kubelet, "failures")
-    release.install(QUICK)
+    release.install(QUICK, "insecure=true")
     first = release.await_nodes(3)
     release.fill()
     with release.writing():
-        release.upgrade("bootstrap=false,options.cache-bytes=64MiB")
+        release.upgrade("options.cache-bytes=64MiB")
         until("the upgrade", lambda: one_at_a_time(release) and all(pod.deleted.is_set() for pod in first))
         release.await_nodes(3)
         release.check_data("a rolling restart")
@@ -313,7 +313,7 @@ def other_values(kubelet: Kubelet) -> None:
     release.helm("uninstall", "annulus")
 
     release = Release(kubelet, "switch")
-    release.install("nodeSelector.disk=ssd")
+    release.install("nodeSelector.disk=ssd,insecure=true")
     release.upgrade("tls.pemSecret=files,options.allow-plain=all")
     release.upgrade("tls.pemSecret=,options.allow-plain=null")
     release.say("allow-plain permits the switch to certificates, and back")
@@ -344,14 +344,8 @@ def other_values(kubelet: Kubelet) -> None:
         ssl.create_default_context(cafile=public).wrap_socket(connection, server_hostname="db.example.com").close()
     release.say("a node serves with the certificates of a secret")
 
-    said = refusal(lambda: release.upgrade("tls.secret=,tls.adminSecret=,tls.httpSecret="))
+    said = refusal(lambda: release.upgrade("tls.secret=,tls.adminSecret=,tls.httpSecret=,insecure=true"))
     assert "without credentials" in said, said
-
-    run("kubectl", "scale", "--namespace=secret", "statefulset/annulus", "--replicas=2")
-    added = release.pod("annulus-1")
-    until("the end of the added node", lambda: added.restarts, 30)
-    assert "annulus-1.toml" in (added.folder / "log").read_text()
-    release.say("a pod that the chart does not know cannot found a cluster")
     release.helm("uninstall", "annulus")
 
 

@@ -16,6 +16,7 @@ WRONG = [
         "backup.place=/srv": "place",
     },
     {
+        "insecure=false": "or set insecure to true",
         "replicas=2": "replicas is 2, but copies is 3",
         "disruptionBudget.maxUnavailable=2": "disruptionBudget.maxUnavailable is 2",
         "ports.peer=8101": "ports.http and ports.peer",
@@ -52,19 +53,20 @@ WRONG = [
 # The settings that no scenario uses.
 OTHERS = [
     "image.tag=v1,image.pullSecrets={registry},storage.className=fast,listenAddress=[::],clusterDomain=example.internal",
-    "spread.zones=required,spread.machines=required,nodeSelector.disk=ssd,tolerations[0].operator=Exists",
+    "spread.zones=required,spread.machines=preferred,nodeSelector.disk=ssd,tolerations[0].operator=Exists",
     "priorityClassName=high,podLabels.team=shop,podAnnotations.note=text,env[0].name=A,env[0].value=b",
     "service.type=LoadBalancer,service.annotations.note=text,options.max-log-entries=2000000,options.allow-origins={a,b}",
     "tls.certManager.enabled=true,tls.certManager.issuerRef.name=own,tls.certManager.dnsNames={db.example.com}",
     "backup.enabled=true,backup.place=s3://backups/shop,backup.tokenSecret=token,backup.envSecret=s3",
     "backup.serviceAccountName=backup,restore.place=s3://backups/old,podSecurityContext.fsGroup=null",
     "monitoring.podMonitor=true,monitoring.tokenSecret=token,monitoring.rules=true,monitoring.dashboard=true",
+    "networkPolicy.clients[0].namespaceSelector.matchLabels.team=shop",
     "monitoring.labels.release=prometheus,options.drain-timeout=1min 30s,terminationGracePeriodSeconds=98",
 ]
 
 
 def check() -> None:
-    run("helm", "lint", "--strict", CHART)
+    run("helm", "lint", "--strict", CHART, "--set=insecure=true")
     run("helm", "lint", "--strict", CHART, *[f"--set={values}" for values in OTHERS])
     for wrong in WRONG:
         try:

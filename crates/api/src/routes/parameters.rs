@@ -271,9 +271,15 @@ pub(super) const ANNULUS_CONTEXT: Parameter = header(
 );
 pub(super) const ANNULUS_SESSION: Parameter =
     header("Annulus-Session", "`new`, or the token of an earlier response", TEXT);
+pub(super) const NODES: Parameter = query(
+    "nodes",
+    "How many nodes form the cluster",
+    r#"{"type":"integer","minimum":1,"maximum":256,"examples":[3]}"#,
+)
+.required();
 pub(super) const IDEMPOTENCY_KEY: Parameter = header(
     "Idempotency-Key",
-    "1 to 255 visible ASCII characters. In a strong bucket, a retry with the same key gets the first answer, and is never done twice. In a batch that is not atomic, that holds for each line. Eventual buckets ignore it",
+    "1 to 255 visible ASCII characters. In a strong bucket, a retry with the same key gets the first answer, and is never done twice. In a batch that is not atomic, that holds for each line. An eventual bucket refuses it, or ignores it if the request also has `Idempotency-TTL`",
     TEXT,
 );
 pub(super) const IDEMPOTENCY_TTL: Parameter = header(

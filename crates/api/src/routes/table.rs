@@ -281,6 +281,11 @@ resources! {
         get("locate", "Show the owners of a key")
             .answers(&[status(200, "The owners", &[json!(Location)])]),
     }
+    Init Admin "/v1/cluster/init" {
+        post("init", "Form a cluster of the empty nodes that know each other. Repeat it while the answer is 503")
+            .takes(&[NODES])
+            .answers(&[status(200, "The cluster. If it existed before, nothing has changed", &[json!(Cluster)])]),
+    }
     RingPlan Admin "/v1/cluster/plan" {
         post("planRing", "Show what a change of the ring would move")
             .body(json!(RingChange))

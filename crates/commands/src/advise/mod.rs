@@ -4,13 +4,13 @@ mod placement;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use annulus_client::{Bucket, BucketPatch, Client, Error, Liveness, Member, Patch, Region, RingChange, Traffic};
+use annulus_client::{Bucket, Client, Error, Liveness, Member, Region, RingChange, Traffic};
 use serde::Serialize;
 
 use self::placement::{Copies, Demand, Regions, Usage};
 use super::{
     absent,
-    bucket::{Wait, is_strong, show_declared, shown},
+    bucket::{is_strong, shown},
     failure::Failure,
     output,
     reach::Reach,
@@ -123,10 +123,7 @@ impl Advise {
                 let present = advice.regions.as_ref().map_or("any region".to_owned(), shown);
                 output::line(format!("{}: {present} becomes {}", advice.bucket, shown(&better)))?;
             }
-            return match advice.regions {
-                Some(_) => options.make(to_regions(advice.bucket, better)).await,
-                None => give_regions(&client, &options, advice.bucket, better).await,
-            };
+            return options.make(to_regions(advice.bucket, better)).await;
         }
         let report = survey.report(&client).await?;
         if self.target.json {
@@ -135,26 +132,6 @@ impl Advise {
             report.print()
         }
     }
-}
-
-/// A declaration does that, and not a change of the ring: the bucket's default levels must become local too.
-async fn give_regions(
-    client: &Client,
-    options: &ring_change::Options,
-    bucket: String,
-    copies: Copies,
-) -> Result<(), Failure> {
-    let change = to_regions(bucket.clone(), copies.clone());
-    if options.agreed_plan(client, &change).await?.is_none() {
-        return Ok(());
-    }
-    let patch = BucketPatch {
-        regions: Patch::Set(copies),
-        ..BucketPatch::default()
-    };
-    let wait = Wait::before_declaring(client, options.wait).await;
-    let declared = client.set_bucket(&bucket, &patch).await?;
-    show_declared(client, declared, wait, &options.target).await
 }
 
 fn to_regions(bucket: String, copies: Copies) -> RingChange {

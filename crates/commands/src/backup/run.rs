@@ -3,7 +3,6 @@
 use std::{
     cell::RefCell,
     future::pending,
-    os::unix::fs::PermissionsExt as _,
     pin::pin,
     time::{Duration, Instant},
 };
@@ -22,7 +21,7 @@ use tracing::{info, warn};
 use super::{
     Location, listen,
     source::{Cluster, ThisMachine},
-    storage::{Address, Storage},
+    storage::Storage,
 };
 use crate::{connect::interrupted, failure::Failure, logs, target::Nodes, units::Endpoint, when::now_ms};
 
@@ -87,16 +86,6 @@ impl Run {
         };
         let storage = Storage::create(&location.address).map_err(|why| location.failed(why))?;
         logs::start("annulus=info,annulus_backup=info", logs::LogFormat::Text, || {});
-        if let (Address::Directory(path), None) = (&location.address, &cipher)
-            && path
-                .metadata()
-                .is_ok_and(|directory| directory.permissions().mode() & 0o004 != 0)
-        {
-            warn!(
-                "all users of this machine can read the backup; run chmod 700 {}",
-                path.display()
-            );
-        }
         if self.interval > LONGEST_INTERVAL_WITHOUT_WARNING {
             warn!("with such a long --interval, the console and the alert will say that the backup has stopped");
         }

@@ -74,6 +74,7 @@ impl Storage {
     pub(super) fn create(address: &Address) -> Result<Storage, String> {
         if let Address::Directory(path) = address {
             files::create_folders(path, 0o700).map_err(|error| format!("cannot create the directory: {error}"))?;
+            files::make_private(path).map_err(|error| error.to_string())?;
             remove_abandoned(path);
         }
         Storage::open(address)

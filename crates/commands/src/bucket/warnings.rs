@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Member, Quorum, RingChangeStatus};
+use annulus_client::{ALL_BUCKETS, Bucket as Declaration, Client, Member, RingChangeStatus};
 
 use crate::absent::PATIENCE;
 
@@ -20,24 +20,6 @@ pub(super) async fn warn_of_settings(client: &Client, declared: &Declaration, ch
     let (machines, standby) = tokio::time::timeout(PATIENCE, both).await.unwrap_or_default();
     for warning in machines.into_iter().flatten().chain(standby) {
         eprintln!("warning: {warning}");
-    }
-}
-
-/// A declaration does not say whether `quorum` was chosen or is the default. So it follows the default when the bucket gets regions.
-pub(super) fn warn_of_local_levels(before: &Declaration, after: &Declaration, changed: &[&str]) {
-    let levels = [("r", before.r, after.r), ("w", before.w, after.w)].into_iter();
-    let (names, options): (Vec<&str>, Vec<String>) = levels
-        .filter(|(name, old, new)| {
-            (*old, *new) == (Some(Quorum::Majority), Some(Quorum::LocalQuorum)) && !changed.contains(name)
-        })
-        .map(|(name, ..)| (name, format!("--{name} quorum")))
-        .unzip();
-    if !names.is_empty() {
-        eprintln!(
-            "note: with regions, the default of {} is local_quorum, which asks only one region; to ask a majority of all copies as before, set {}",
-            names.join(" and "),
-            options.join(" ")
-        );
     }
 }
 

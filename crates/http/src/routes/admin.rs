@@ -56,6 +56,7 @@ pub(crate) async fn handle<S: Service>(
         (Resource::Revocations, _) => return certificates::revoked(connection, head).await,
         (Resource::Revocation, Named::Serial(serial)) => return certificates::revoke(connection, serial, head).await,
         (Resource::Security, _) => return certificates::own(connection, &head),
+        (Resource::Init, _) => return init(connection, head).await,
         (Resource::RingPlan, _) => return ring_changes::plan(connection, head, body).await,
         (Resource::RingChanges, _) => return ring_changes::begin(connection, head, body).await,
         (Resource::Explanation, Named::Key(bucket, key)) => return inspect::key(connection, bucket, key, head).await,
@@ -77,6 +78,15 @@ async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handle
         }
     };
     respond(StatusCode::OK, connection.ask(request).await?)
+}
+
+/// `POST /v1/cluster/init`.
+async fn init<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+    let [nodes] = parameters::parse(head.uri.query(), ["nodes"])?;
+    let nodes = nodes.and_then(|nodes| parameters::text("nodes", &nodes).ok()?.parse().ok());
+    let nodes = nodes.filter(|nodes| (1..=256).contains(nodes));
+    let nodes = nodes.ok_or_else(|| parameters::invalid("nodes", "it must be the number of nodes, from 1 to 256"))?;
+    respond(StatusCode::OK, connection.ask(Request::Init(nodes)).await?)
 }
 
 /// `GET /v1/history`.

@@ -162,7 +162,9 @@ impl<S: Service> Batch<S> {
     /// Starts operations while there are lines and the window has room. While the node is overloaded, only one is in progress.
     fn fill(&mut self, cx: &mut Context<'_>) {
         while !self.ended && self.window.len() < BATCH_WINDOW {
-            if !self.window.is_empty() && self.connection.is_overloaded() {
+            if !self.window.is_empty()
+                && (self.connection.is_overloaded() || self.connection.server.gate.has_many_unsent())
+            {
                 return;
             }
             match self.lines.poll_next(cx) {
@@ -237,8 +239,13 @@ async fn work<S: Service>(
         return Box::pin(refuse_unless_done(connection, request, late)).await;
     }
     let address = (request.bucket.clone(), request.key.clone());
-    let answer = kv::ask(connection, Session::No, request).await?;
-    Ok(result(answer, &address))
+    let is_read = matches!(request.operation, Operation::Get);
+    let result = result(kv::ask(connection, Session::No, request).await?, &address);
+    if is_read {
+        connection.server.gate.unsent(result)
+    } else {
+        Ok(result)
+    }
 }
 
 /// Refuses a line whose time of expiry has passed, unless it is the retry of a line that was done.

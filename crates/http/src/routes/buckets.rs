@@ -186,7 +186,7 @@ fn members(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     let mut members: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
     // The answer about a strong bucket has come back. It shows settings that such a bucket refuses.
-    if members.get("survives").is_some_and(Value::is_string) {
+    if members.contains_key("survives") && members.get("consistency").is_some_and(|kind| kind == "strong") {
         members.retain(|name, value| !is_shown_for_strong(name, value));
     }
     Ok(members)
@@ -367,7 +367,7 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
     let declaration = api::Declaration {
         bucket: view.bucket.as_str().to_owned(),
         consistency: None,
-        survives: None,
+        survives: view.survives,
         n: view.n,
         regions: regions.map(copies),
         home: regions.and_then(Regions::home).map(str::to_owned),
@@ -391,7 +391,6 @@ pub(super) fn document(view: &BucketView) -> api::Declaration {
     // Every declaration shows the settings of eventual buckets. These come closest.
     api::Declaration {
         consistency: Some(api::Consistency::Strong),
-        survives: view.survives,
         r: api::Quorum::Majority,
         w: api::Quorum::Majority,
         sloppy: false,

@@ -94,6 +94,9 @@ pub(super) async fn run<S: Service>(
             None => strong::write(connection, transaction, session).await,
         };
     }
+    if let Some(keyed) = keyed {
+        keyed.check_bucket(connection, &bucket).await?;
+    }
     if config.is_some_and(|config| config.w == Level::LocalQuorum) {
         // Only this level sees what another region has acknowledged alone.
         (options.r, options.w) = (Some(Level::EachQuorum), Some(Level::EachQuorum));

@@ -10,6 +10,7 @@ fn declaration_from_get_can_be_put_again() {
         "ttl": "24h", "max_siblings": 5});
     let mut expected = declaration.clone();
     expected["bucket"] = "b".into();
+    expected["survives"] = "node".into();
     test(async |server| {
         let head = "PUT /v1/buckets/b\ncontent-type: application/json";
         let put = server.ask(head, declaration.to_string().as_bytes()).await;
@@ -28,8 +29,8 @@ fn declaration_from_get_can_be_put_again() {
 
 #[test]
 fn absent_members_take_the_defaults() {
-    let expected = json!({"bucket": "b", "n": 3, "r": "quorum", "w": "quorum", "sloppy": true, "durability": "disk",
-        "conflicts": "siblings", "ttl": null, "max_siblings": 64});
+    let expected = json!({"bucket": "b", "n": 3, "r": "quorum", "w": "quorum", "sloppy": false, "durability": "disk",
+        "conflicts": "siblings", "ttl": null, "max_siblings": 64, "survives": "node"});
     test(async |server| {
         for body in ["{}", r#"{"ttl":null,"n":null,"r":"quorum"}"#] {
             assert_eq!(server.put("/v1/buckets/b", body.as_bytes()).await.json(), expected);

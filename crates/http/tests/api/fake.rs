@@ -199,7 +199,7 @@ impl Fake {
             | Request::Sizes
             | Request::Recording => unreachable!("real nodes test these"),
             Request::ListConsumers => self.consumers.list(),
-            Request::Cluster => Ok(Answer::Cluster(cluster())),
+            Request::Cluster | Request::Init(_) => Ok(Answer::Cluster(cluster())),
             Request::Ring | Request::RingOf(_) => {
                 let owners = vec![vec!["n1".to_owned(), "n2".to_owned()]; 2];
                 Ok(Answer::Ring(api::Ring {
@@ -335,7 +335,7 @@ impl Fake {
             placement,
             r: spec.r.unwrap_or(Level::Quorum),
             w: spec.w.unwrap_or(Level::Quorum),
-            mode: spec.mode.unwrap_or(Mode::Sloppy),
+            mode: spec.mode.unwrap_or(Mode::Strict),
             durability: spec.durability.unwrap_or(Durability::Disk),
             conflicts: spec.conflicts.unwrap_or(ConflictPolicy::Siblings),
             ttl: spec.ttl,
@@ -602,7 +602,7 @@ fn view(bucket: Bucket, config: BucketConfig, is_declared: bool) -> BucketView {
         change: None,
         n: config.placement.eventual().number(),
         lacks_keys: false,
-        survives: config.placement.is_strong().then_some(api::Survives::Node),
+        survives: api::Survives::Node,
         bucket,
         config,
         regions: None,

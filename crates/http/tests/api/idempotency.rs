@@ -128,7 +128,8 @@ fn only_strong_buckets_limit_the_tags_of_a_batch() {
             |bucket: &str, key: u32| format!("{{\"op\":\"delete\",\"bucket\":\"{bucket}\",\"key\":\"{key}\"}}\n");
         let mut body: String = (0..10_000).map(|key| line("s", key)).collect();
         body.extend([line("s", 10_000), line("b", 0), line("s", 0)]);
-        let response = server.ask("POST /v1/batch\nidempotency-key: a", body.as_bytes()).await;
+        let head = "POST /v1/batch\nidempotency-key: a\nidempotency-ttl: 1h";
+        let response = server.ask(head, body.as_bytes()).await;
         let results = statuses_and_revisions(&response);
         assert_eq!(results[9_999..], ["204 10000", "409 null", "204 null", "204 10001"]);
     });
@@ -137,7 +138,8 @@ fn only_strong_buckets_limit_the_tags_of_a_batch() {
 #[test]
 fn hash_covers_what_the_request_does() {
     test(async |server| {
-        let head = "PUT /v1/kv/b/k?ttl=1h&w=1\nidempotency-key: a\nannulus-meta-a: 1\ncontent-type: a/b";
+        let head =
+            "PUT /v1/kv/b/k?ttl=1h&w=1\nidempotency-key: a\nidempotency-ttl: 24h\nannulus-meta-a: 1\ncontent-type: a/b";
         let first = sent(server, head, b"x").await;
         assert_eq!(first.lifetime, IDEMPOTENCY_LIFETIME);
         let same = "PUT /v1/kv/b/%6b?w=%31&timeout=1s&explain=true&ttl=1h\ncontent-type: a/b\nannulus-meta-a: 1\n\
@@ -164,7 +166,7 @@ fn hash_covers_what_the_request_does() {
 }
 
 #[test]
-fn only_strong_buckets_refuse_invalid_headers() {
+fn invalid_headers_are_refused_unless_they_are_ignored() {
     test(async |server| {
         declare(server).await;
         let longest = "k".repeat(255);
@@ -189,10 +191,18 @@ fn only_strong_buckets_refuse_invalid_headers() {
                 header,
                 "{value}"
             );
-            assert_eq!((put("b").await.status, server.node.last().idempotency), (204, None));
+            if header == "idempotency-ttl" {
+                assert_eq!((put("b").await.status, server.node.last().idempotency), (204, None));
+            } else {
+                put("b").await.problem(400, "invalid-header");
+            }
         }
         let head = format!("PUT {KEY}\nidempotency-key: \"{longest}\"");
         assert_revision(&server.ask(&head, b"x").await, 204, 1);
+        assert_eq!(
+            server.node.last().idempotency.expect("it has the header").lifetime,
+            IDEMPOTENCY_LIFETIME
+        );
     });
 }
 
@@ -246,7 +256,10 @@ fn retry_is_answered_although_its_expiry_has_passed() {
             let problem = send(request, key + 10).await.problem(400, "invalid-parameter");
             assert_eq!(problem["parameter"], "expires");
         }
-        let eventual = (format!("PUT /v1/kv/b/k?expires={time}"), "x".to_owned());
+        let eventual = (
+            format!("PUT /v1/kv/b/k?expires={time}\nidempotency-ttl: 1h"),
+            "x".to_owned(),
+        );
         assert_eq!(
             send(&eventual, 20).await.problem(400, "invalid-parameter")["parameter"],
             "expires"

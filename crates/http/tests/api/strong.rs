@@ -188,7 +188,7 @@ fn declaration_can_be_sent_back() {
             send("PUT", &refused).await.problem(400, "invalid-parameter");
         }
         let eventual = send("PATCH", &json!({"consistency": null})).await.json();
-        assert_eq!((eventual.get("consistency"), eventual.get("survives")), (None, None));
+        assert_eq!(eventual.get("consistency"), None);
     });
 }
 

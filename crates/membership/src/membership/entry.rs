@@ -60,12 +60,26 @@ impl Membership {
             (None, Some(expect)) => {
                 self.report_at_start(format!("--bootstrap-expect must be 1 to {MAX_FOUNDERS}, not {expect}"));
             }
-            (None, None) if self.join.is_empty() => self.report_at_start(
-                "this node has no cluster and can only wait until a member contacts it: start it with --join to join a \
-                cluster, or with --bootstrap-expect to found one"
-                    .to_owned(),
-            ),
-            (None, None) => {}
+            (None, None) => {
+                self.unasked = Some(Founding::new(me, 0, settings.replicas, settings.partitions));
+                if self.join.is_empty() {
+                    self.report_at_start(
+                        "this node has no cluster and knows no other node: start it with --join and their addresses, or run \
+                        `annulus init --nodes 1` for a cluster of one"
+                            .to_owned(),
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn expect_founders(&mut self, founders: usize, invites: bool) {
+        if self.cluster.is_some() || !(1..=MAX_FOUNDERS).contains(&founders) {
+            return;
+        }
+        self.founding = self.founding.take().or(self.unasked.take());
+        if let Some(founding) = &mut self.founding {
+            founding.expect(founders, invites);
         }
     }
 

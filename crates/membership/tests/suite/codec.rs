@@ -95,6 +95,7 @@ fn formation() -> impl Strategy<Value = Formation> {
             let (secret, proposal) = (Secret::new(secret), proposal.map(Digest));
             Formation::Candidate(Candidate {
                 expect,
+                invites: expect % 2 == 1,
                 replicas,
                 partitions,
                 secret,

@@ -20,11 +20,10 @@ const MAX_NAMES: usize = 65_536;
 
 /// The configuration of buckets that are not declared.
 pub(crate) fn default_config(placement: Placement) -> BucketConfig {
-    let level = Level::default_of(placement);
     BucketConfig {
         placement,
-        r: level,
-        w: level,
+        r: Level::Quorum,
+        w: Level::Quorum,
         mode: if planted(Mutant::SloppyByDefault) {
             Mode::Sloppy
         } else {

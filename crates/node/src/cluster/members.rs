@@ -28,6 +28,17 @@ impl Cluster {
         node == self.me || (self.membership.is_reachable(node) && !self.is_forked(node))
     }
 
+    /// Whether the ring has other members, and this node reaches none of them.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let members = self.topology().map_or(&[][..], |topology| topology.ring().members());
+        let mut others = members
+            .iter()
+            .map(Member::id)
+            .filter(|member| *member != self.me)
+            .peekable();
+        others.peek().is_some() && !others.any(|member| self.is_reachable(member))
+    }
+
     /// See [`annulus_membership::Membership::is_quiet`].
     pub(crate) fn is_quiet(&self, peer: NodeId) -> bool {
         self.membership.is_quiet(peer)

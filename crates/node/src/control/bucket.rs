@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus_api::Survives;
 
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketSpec, BucketView, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
+    Answer, BucketConfig, BucketSpec, BucketView, Counted, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
     SharedSettings,
 };
 use annulus_protocol::BucketRecord;
@@ -385,7 +385,7 @@ pub(super) fn bucket_view(
     }
     BucketView {
         n,
-        survives: placement.is_strong().then(|| survives(cluster, shape.as_ref())),
+        survives: survives(cluster, shape.as_ref(), &config),
         regions: regions.cloned(),
         change: topology
             .and_then(|topology| topology.move_of(&bucket, placement))
@@ -397,21 +397,29 @@ pub(super) fn bucket_view(
     }
 }
 
-/// What a strong bucket can lose, and still have a majority of its copies.
-fn survives(cluster: &Cluster, shape: Option<&Shape>) -> Survives {
+/// What a bucket can lose while requests without options go on, and no acknowledged write is lost.
+fn survives(cluster: &Cluster, shape: Option<&Shape>, config: &BucketConfig) -> Survives {
+    let levels = [config.r, config.w];
+    let bears = |lost: u8, n: u8| {
+        let is_met = |level: &Level| level.required(n).is_some_and(|required| required + lost <= n);
+        levels.iter().all(is_met) && config.w.required(n) > Some(lost)
+    };
     // A small or pinned ring has fewer owners than `n` says.
     let owners = cluster.topology().and_then(|topology| {
         let first = topology.ring().partitions().ids(cluster.usual_placement()).next()?;
-        Some(topology.preference_list(first).owners.len())
+        u8::try_from(topology.preference_list(first).owners.len()).ok()
     });
-    match shape {
-        Some(Shape::InRegions(regions)) if regions.iter().all(|(_, copies)| 2 * copies < regions.copies()) => {
-            Survives::Region
+    let counts_regions = levels.iter().any(|level| level.counted() != Counted::All);
+    let bears_node = match shape {
+        Some(Shape::InRegions(regions)) if counts_regions => regions.iter().all(|(_, copies)| bears(1, copies)),
+        Some(Shape::InRegions(regions)) if regions.iter().all(|(_, copies)| bears(copies, regions.copies())) => {
+            return Survives::Region;
         }
-        Some(Shape::InRegions(regions)) if regions.copies() >= 3 => Survives::Node,
-        Some(Shape::Anywhere(copies)) if *copies >= 3 && owners >= Some(3) => Survives::Node,
-        _ => Survives::Nothing,
-    }
+        Some(Shape::InRegions(regions)) => bears(1, regions.copies()),
+        Some(Shape::Anywhere(copies)) => bears(1, owners.unwrap_or(0).min(*copies)),
+        None => false,
+    };
+    if bears_node { Survives::Node } else { Survives::Nothing }
 }
 
 pub(crate) fn read_bucket(cluster: &Cluster, catalog: &Catalog, bucket: Bucket) -> Reply {

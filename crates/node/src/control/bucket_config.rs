@@ -3,7 +3,7 @@
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{BucketConfig, BucketSpec, Counted, Failure};
 use annulus_coordinator::{Consistency, Durability, Level, Mode, Options, refuse_quorums};
-use annulus_ring::{Placement, Shape};
+use annulus_ring::{Placement, Regions, Shape};
 
 use crate::catalog::default_config;
 use crate::cluster::Cluster;
@@ -38,6 +38,21 @@ pub(super) fn shape_anywhere(cluster: &Cluster, n: u8) -> Result<Shape, Failure>
         parameter: "n",
         detail: format!("{n} is not from 1 to {most}, the cluster's replication factor{advice}"),
     })
+}
+
+pub(super) fn has_several_regions(regions: Option<&Regions>) -> bool {
+    regions.is_some_and(|regions| regions.iter().nth(1).is_some())
+}
+
+/// Across regions, every level has a price, so the user chooses one.
+pub(super) fn unnamed_w() -> Failure {
+    let detail = "a bucket with several regions must name it: `quorum` makes reads and writes wait for another region, and survives \
+        the loss of a minority of the copies; `each_quorum` makes writes wait for all regions and fail while one is away, and reads stay \
+        local; `local_quorum` waits for no other region, but reads in another one may be old, and a lost region takes its last writes with it";
+    Failure::Invalid {
+        parameter: "w",
+        detail: detail.to_owned(),
+    }
 }
 
 /// `chosen` is the bucket's placement, unless its `n` says which.
@@ -85,10 +100,16 @@ pub(super) fn declared_config(
     if spec.consistency == Some(Consistency::Strong) {
         return strong_config(spec, placement);
     }
+    let w = spec.w.unwrap_or(defaults.w);
+    let r = if has_several_regions(spec.regions.as_ref()) {
+        w.seen_by(n)
+    } else {
+        defaults.r
+    };
     Ok(BucketConfig {
         placement: placement.declared(),
-        r: spec.r.unwrap_or(defaults.r),
-        w: spec.w.unwrap_or(defaults.w),
+        r: spec.r.unwrap_or(r),
+        w,
         mode: spec.mode.unwrap_or(defaults.mode),
         durability: spec.durability.unwrap_or(defaults.durability),
         conflicts,

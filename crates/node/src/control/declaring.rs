@@ -10,7 +10,9 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Outcome, Patch, Reply};
+use annulus_coordinator::{
+    Answer, BucketConfig, BucketPatch, BucketSpec, Consistency, Failure, Level, Outcome, Patch, Reply,
+};
 use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, NodeId, Topology};
 
@@ -18,6 +20,7 @@ use crate::catalog::{Catalog, Record};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::bucket::bucket_view;
+use crate::control::bucket_config::{has_several_regions, unnamed_w};
 use crate::control::declare::{Declaration, declare_for};
 use crate::requester::Requester;
 use crate::task::timed_out;
@@ -80,8 +83,6 @@ pub(crate) struct Declaring {
     /// When the request last sent a declaration to all nodes, as a version.
     pub(super) asked_at: Option<u64>,
     rounds: u8,
-    /// Whether the bucket had regions when a patch was first applied.
-    had_regions: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +138,6 @@ impl Declaring {
             edit: None,
             asked_at: None,
             rounds: 0,
-            had_regions: None,
         }
     }
 
@@ -169,24 +169,36 @@ impl Declaring {
             let reason = "it was declared here meanwhile".to_owned();
             return Err(Failure::NotReady { reason });
         }
-        let patch = match &self.asked {
-            Asked::Whole(spec) => return Ok(Some(spec.clone())),
-            Asked::Removal => return Ok(None),
-            Asked::Patch(patch) => patch,
-        };
         let stored = catalog.bucket_config(cluster, &self.bucket);
-        let mut present = bucket_view(cluster, catalog, self.bucket.clone(), stored.clone(), true);
-        if present.n == 0 {
-            return Err(cluster.no_owners(present.config.placement));
-        }
-        // The patch may have changed the ring already. A level that was the default before that still follows the regions.
-        let has_got_regions = !*self.had_regions.get_or_insert(present.regions.is_some()) && present.regions.is_some();
-        for (level, stored) in [(&mut present.config.r, stored.r), (&mut present.config.w, stored.w)] {
-            if stored == Level::LocalQuorum || (has_got_regions && stored == Level::Quorum) {
-                *level = Level::LocalQuorum;
+        let present = bucket_view(cluster, catalog, self.bucket.clone(), stored, true);
+        let has_several = has_several_regions(present.regions.as_ref()) && !present.config.placement.is_strong();
+        let wants_several = |spec: &BucketSpec| {
+            has_several_regions(spec.regions.as_ref()) && spec.consistency != Some(Consistency::Strong)
+        };
+        match &mut self.asked {
+            Asked::Removal => Ok(None),
+            Asked::Whole(spec) if spec.w.is_some() || !wants_several(spec) => Ok(Some(spec.clone())),
+            // Programs repeat their declarations.
+            Asked::Whole(spec) if has_several => Ok(Some(BucketSpec {
+                r: spec.r.or(Some(present.config.r)),
+                w: Some(present.config.w),
+                ..spec.clone()
+            })),
+            Asked::Whole(_) => Err(unnamed_w()),
+            Asked::Patch(_) if present.n == 0 => Err(cluster.no_owners(present.config.placement)),
+            Asked::Patch(patch) => {
+                let gets_several = !has_several && wants_several(&patch.applied_to(&present)?);
+                if gets_several && !matches!(patch.w, Patch::Set(_)) {
+                    return Err(unnamed_w());
+                }
+                // A default `r` follows `w`. The patch remembers that, because it is applied again after the ring has changed.
+                let follows = gets_several || matches!(patch.w, Patch::Set(Level::Quorum) | Patch::Reset);
+                if follows && patch.r == Patch::Keep && matches!(present.config.r, Level::Quorum | Level::LocalQuorum) {
+                    patch.r = Patch::Reset;
+                }
+                patch.applied_to(&present).map(Some)
             }
         }
-        patch.applied_to(&present).map(Some)
     }
 
     /// A patch that leaves the shape alone keeps the levels as they are stored, and not as they are shown. A bucket that is moving shows them

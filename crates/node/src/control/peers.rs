@@ -1,10 +1,11 @@
 //! Reacts to peers: connections that come up or break, gossip, and what they know of this node's earlier incarnations.
 
 use annulus_causality::Instant;
+use annulus_coordinator::Failure;
 use annulus_membership::{Action, Advertised, Gossip, Hello, Liveness, Pace, next_incarnation};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{AccessRecord, BucketRecord, Heartbeat, LinkRecord, Message};
-use annulus_ring::{NodeId, Topology, plan};
+use annulus_ring::{NodeId, NodeName, Topology, plan};
 use rand::RngExt;
 
 use crate::cluster::{Cluster, records};
@@ -114,6 +115,31 @@ impl ControlPlane {
             self.on_action(control, action);
         }
         self.actions = actions;
+    }
+
+    /// Begins to form a cluster of so many nodes. Succeeds once this node has a cluster, so the client asks until then.
+    pub(crate) fn init(&mut self, control: &mut Control<'_>, nodes: usize) -> Result<(), Failure> {
+        let mut begun = Ok(());
+        self.membership_event(control, |membership, now, actions| {
+            begun = membership.on_init(now, nodes, actions)
+        });
+        let Err(names) = begun else {
+            return control.cluster.formed().map(drop);
+        };
+        let names: Vec<_> = names.iter().map(NodeName::as_str).collect();
+        let (count, names) = (names.len(), names.join(", "));
+        Err(if count < nodes {
+            let reason =
+                format!("it knows only {count} of {nodes} nodes ({names}); start the others, and check --join");
+            Failure::NotReady { reason }
+        } else {
+            Failure::Invalid {
+                parameter: "nodes",
+                detail: format!(
+                    "it is {nodes}, but {count} nodes know each other ({names}); count all of them, or stop the others"
+                ),
+            }
+        })
     }
 
     fn on_action(&mut self, control: &mut Control<'_>, action: Action) {

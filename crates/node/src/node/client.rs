@@ -97,6 +97,9 @@ impl Node {
                 .map(|()| Answer::Consumers(consumer_views(control.cluster, control.catalog, control.store))),
             Request::Access(request) => return on_access(control, requester, *request),
             Request::Links(request) => return on_link_request(control, requester, *request),
+            Request::Init(nodes) => plane
+                .init(control, nodes)
+                .map(|()| Answer::Cluster(cluster_view(control.cluster))),
             Request::ChangeRing(spec) => return plane.ring_changes.begin(control, requester, &spec),
             Request::CancelRingChange(id) => return plane.ring_changes.cancel(control, requester, &id),
             Request::PlanRing(spec) => plan_change(control, &spec).map(|(_, view)| Answer::RingPlan(view)),

@@ -148,12 +148,12 @@ fn changes_apply_in_their_order_whatever_the_clocks_show() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_is_named_and_follows_when_it_returns() {
+fn a_node_that_is_cut_off_judges_no_token_and_follows_when_it_returns() {
     let mut world = with_account();
     world.cut(id("n1"), id("n3"));
     world.cut(id("n2"), id("n3"));
     assert_eq!(changed(world.ask(id("n1"), removal())).unreached, ["n3"]);
-    assert_eq!(accepted(&world, id("n3")), [(1, 10)]);
+    assert!(!world.node(id("n3")).access().is_current);
     let refused = world.ask(id("n3"), put_request("b", 2, 20)).unwrap_err();
     assert_eq!(refused.outcome(), Outcome::None);
     let serial: Serial = "ab".parse().unwrap();

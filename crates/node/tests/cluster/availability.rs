@@ -299,7 +299,7 @@ fn a_region_whose_requests_fail_is_named_at_other_nodes() {
     let mut world = cluster(false);
     let spec = BucketSpec {
         regions: Regions::new([("eu", 3), ("us", 3)], None).ok(),
-        mode: Some(Mode::Strict),
+        w: Some(Level::LocalQuorum),
         ..BucketSpec::default()
     };
     declare(&mut world, "carts", spec);
@@ -317,6 +317,7 @@ fn the_answer_says_if_a_dark_region_harms_only_undeclared_buckets() {
     let mut world = cluster(false);
     let spec = BucketSpec {
         regions: Regions::new([("eu", 3), ("us", 3)], None).ok(),
+        w: Some(Level::LocalQuorum),
         ..BucketSpec::default()
     };
     declare(&mut world, "carts", spec);

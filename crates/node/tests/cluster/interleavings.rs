@@ -210,9 +210,9 @@ fn lww_a_write_in_a_session_is_later_than_what_it_replaces() {
         let (first, apart) = (owners[0], owners[2]);
         let others: Vec<NodeId> = owners[..2].iter().chain(&fallbacks).copied().collect();
         others.iter().for_each(|other| world.cut(apart, *other));
-        world.ahead.insert(apart, 10_000);
+        world.ahead.insert(apart, 800);
         world.put(apart, "k", "oldest", None, one()).unwrap();
-        world.ahead.insert(fallbacks[0], 20_000);
+        world.ahead.insert(fallbacks[0], 1600);
         world.put(fallbacks[0], "k", "older", None, Options::default()).unwrap();
         let key = |request| match request {
             Request::Key(request) => request,

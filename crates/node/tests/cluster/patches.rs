@@ -180,15 +180,29 @@ fn an_owner_that_has_missed_a_higher_w_does_not_coordinate_with_the_lower_one() 
 }
 
 #[test]
-fn levels_that_are_the_default_follow_it_when_a_bucket_gets_regions() {
-    let mut world = crate::regions::two_regions();
-    let node = world.nodes()[0];
-    world
-        .ask(node, patch(|patch| patch.w = Patch::Set(Level::All)))
-        .unwrap();
-    let regions = Patch::Set([("here".to_owned(), 1), ("there".to_owned(), 1)].into());
-    let config = config_in(world.ask(node, patch(|patch| patch.regions = regions)));
-    assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::All));
+fn a_second_region_needs_w_which_decides_r_and_what_the_bucket_survives() {
+    use annulus_api::Survives::{Node, Nothing};
+    for (w, r, survives) in [
+        (Level::Quorum, Level::Quorum, Node),
+        (Level::EachQuorum, Level::LocalQuorum, Node),
+        (Level::LocalQuorum, Level::LocalQuorum, Node),
+        (Level::All, Level::One, Nothing),
+        (Level::One, Level::All, Nothing),
+        (Level::Count(2), Level::Count(5), Node),
+    ] {
+        let (mut world, node) = (crate::regions::two_regions(), id("n1"));
+        let regions = Patch::Set([("here".to_owned(), 3), ("there".to_owned(), 3)].into());
+        let unnamed = world.ask(node, patch(|patch| patch.regions = regions.clone()));
+        assert!(
+            matches!(unnamed, Err(Failure::Invalid { parameter: "w", .. })),
+            "{unnamed:?}"
+        );
+        let named = world.ask(node, patch(|patch| (patch.regions, patch.w) = (regions, Patch::Set(w))));
+        let Ok(Answer::Bucket(view)) = named else {
+            panic!("{named:?}")
+        };
+        assert_eq!((view.config.r, view.config.w, view.survives), (r, w, survives));
+    }
 }
 
 #[test]
@@ -262,6 +276,6 @@ fn levels_are_as_before_if_a_move_out_of_the_regions_is_cancelled() {
         world.start(id("n6"));
         world.advance(MINUTE);
         let config = config_at(&mut world, "n1");
-        assert_eq!((config.r, config.w), (Level::LocalQuorum, w));
+        assert_eq!((config.r, config.w), (w.seen_by(4), w));
     }
 }

@@ -34,6 +34,8 @@ fn two_regions() -> World {
 fn regions(copies: &[(&str, u8)], home: Option<&str>) -> BucketSpec {
     BucketSpec {
         regions: Some(Regions::new(copies.iter().copied(), home).unwrap()),
+        r: Some(Level::LocalQuorum),
+        w: Some(Level::LocalQuorum),
         ..BucketSpec::default()
     }
 }

@@ -162,6 +162,7 @@ fn candidate() -> impl Strategy<Value = Candidate> {
     )
         .prop_map(|(expect, replicas, partitions, secret, proposal, vote)| Candidate {
             expect,
+            invites: expect % 2 == 1,
             replicas,
             partitions,
             secret,

@@ -82,7 +82,7 @@
 
 {{- define "annulus.check.options" }}
 {{ $options := .Values.options | default dict }}
-{{ $owners := dict "replicas" "copies" "config" "options" "bootstrap-expect" "bootstrap" "join" "replicas" "data-dir" "storage" "certificate" "tls" "http-certificate" "tls.httpSecret" }}
+{{ $owners := dict "replicas" "copies" "config" "options" "bootstrap-expect" "bootstrap" "join" "replicas" "data-dir" "storage" "certificate" "tls" "insecure" "insecure" "http-certificate" "tls.httpSecret" }}
 {{ $owners = merge $owners (dict "name" "fullnameOverride" "http" "ports.http" "peer" "ports.peer" "advertise-http" "clusterDomain" "advertise-peer" "clusterDomain") }}
 {{ range $option, $owner := $owners }}
   {{ if hasKey $options $option }}
@@ -130,6 +130,9 @@
 
 {{- define "annulus.check.tls" }}
 {{ $secure := include "annulus.nodeSecret" . }}
+{{ if not (or $secure .Values.insecure) }}
+  tls: set tls.certManager.enabled, tls.pemSecret or tls.secret; or set insecure to true, so that all who reach a node can read and change everything
+{{ end }}
 {{ with .Values.tls }}
   {{ $sources := list }}
   {{ range $setting, $value := dict "tls.certManager.enabled" .certManager.enabled "tls.pemSecret" .pemSecret "tls.secret" .secret }}

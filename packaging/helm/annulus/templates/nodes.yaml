@@ -13,17 +13,6 @@ data:
   ANNULUS_JOIN: {{ include "annulus.addresses" (list . "" .Values.ports.peer) | quote }}
   ANNULUS_REPLICAS: "{{ .Values.copies }}"
 ---
-# Each pod has a file, and a new cluster needs all of these pods. So pods that are added later cannot form a second cluster.
-# A pod that `kubectl scale` adds has no file, and does not start. With a shared `bootstrap-expect = 1`, it would found a cluster alone.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "annulus.metadata" (list . "node" "-pods") | nindent 2 }}
-data:
-  {{- range until (int .Values.replicas) }}
-  {{ $name }}-{{ . }}.toml: "{{ if $.Values.bootstrap }}bootstrap-expect = {{ $.Values.replicas }}{{ end }}"
-  {{- end }}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -73,7 +62,6 @@ spec:
         args:
         - serve
         - --name=$(POD_NAME)
-        - --config=/pods/$(POD_NAME).toml
         - --data-dir=/data/node
         - --http={{ .Values.listenAddress }}:{{ .Values.ports.http }}
         - --peer={{ .Values.listenAddress }}:{{ .Values.ports.peer }}
@@ -81,6 +69,8 @@ spec:
         - --advertise-peer=$(POD_NAME).{{ $domain }}:{{ .Values.ports.peer }}
         {{- if $secret }}
         - --certificate=/tls/node{{ if .Values.tls.pemSecret }}/$(POD_NAME).pem{{ end }}
+        {{- else }}
+        - --insecure
         {{- end }}
         {{- if .Values.tls.httpSecret }}
         - --http-certificate=/tls/http
@@ -124,7 +114,6 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp}
-        - {name: pods, mountPath: /pods, readOnly: true}
         {{- if $secret }}
         - {name: node, mountPath: /tls/node, readOnly: true}
         {{- include "annulus.adminMount" . | nindent 8 }}
@@ -134,7 +123,6 @@ spec:
         {{- end }}
       volumes:
       - {name: tmp, emptyDir: {}}
-      - {name: pods, configMap: {name: {{ $name }}-pods}}
       {{- if $secret }}
       - name: node
         secret: {secretName: {{ quote $secret }}, defaultMode: 0440}

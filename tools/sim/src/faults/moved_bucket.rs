@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use annulus_api as api;
-use annulus_coordinator::{BucketPatch, Patch, Request};
+use annulus_coordinator::{BucketPatch, Level, Patch, Request};
 use annulus_ring::{Bucket, Topology};
 use annulus_sorting::Gather as _;
 
@@ -98,6 +98,7 @@ fn request(world: &World, topology: &Topology, dice: &mut Dice) -> Option<Reques
         patch.n = Patch::Set(copies(topology, dice));
     } else if dice.chance(60) {
         patch.regions = Patch::Set(regions(topology, dice));
+        patch.w = Patch::Set(Level::LocalQuorum);
     } else {
         // They get one branch together, which a later move splits again.
         let (regions, mut change) = (regions(topology, dice), api::RingChange::default());

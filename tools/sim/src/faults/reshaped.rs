@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use annulus_api as api;
-use annulus_coordinator::{BucketPatch, Patch, Request};
+use annulus_coordinator::{BucketPatch, Level, Patch, Request};
 use annulus_ring::{Member, Topology};
 use annulus_sorting::Gather as _;
 
@@ -158,6 +158,7 @@ fn fewer_copies(world: &World, asked: usize, dice: &mut Dice, way: Way) -> Optio
         let patch = BucketPatch {
             regions: Patch::Set(copies),
             home: Patch::Reset,
+            w: Patch::Set(Level::LocalQuorum),
             ..BucketPatch::default()
         };
         return Some(Request::PatchBucket(bucket, Box::new(patch)));

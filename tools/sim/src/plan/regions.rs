@@ -2,7 +2,7 @@
 //!
 //! All of this is drawn from random numbers of its own, so that the other choices of a seed do not depend on it.
 
-use annulus_coordinator::BucketSpec;
+use annulus_coordinator::{BucketSpec, Level};
 use annulus_ring::{Bucket, Regions};
 use annulus_sorting::Order as _;
 use rand::rngs::StdRng;
@@ -126,9 +126,14 @@ impl PlacedBucket {
 
     /// The same, if the regions have these names.
     pub(crate) fn spec_with(&self, names: &[String]) -> BucketSpec {
+        let spec = workloads::ALL[self.workload].bucket().unwrap_or_default();
+        let regions = self.regions(names);
+        let local = (regions.is_some() && spec.consistency.is_none()).then_some(Level::LocalQuorum);
         BucketSpec {
-            regions: self.regions(names),
-            ..workloads::ALL[self.workload].bucket().unwrap_or_default()
+            regions,
+            r: spec.r.or(local),
+            w: spec.w.or(local),
+            ..spec
         }
     }
 }

@@ -11,6 +11,9 @@ use crate::settings::Now;
 /// Clocks agree when they are within this many milliseconds of each other. Two majorities share a member, so the times that two
 /// nodes use are at most twice this apart. That is [`MAX_SKEW`], so no node refuses another's timestamps.
 pub(super) const TOLERANCE: i64 = MAX_SKEW.as_millis() as i64 / 2;
+/// A node keeps its own clock while it is within this many milliseconds of the majority's. So no value expires much earlier at one node
+/// than at another. It is well above the time that a heartbeat takes, by which the peers' clocks seem to be behind.
+const ACCURACY: u64 = 2000;
 /// A clock must move by more than this, in milliseconds, before the verdict is computed again.
 pub(super) const NOTICED_STEP: u64 = 100;
 
@@ -116,9 +119,7 @@ impl ClusterTime {
         match self.verdict {
             Verdict::Right => None,
             Verdict::Wrong { majority } => Some(majority),
-            Verdict::Unknown => self
-                .agreed
-                .filter(|agreed| agreed.abs_diff(self.own) > TOLERANCE.unsigned_abs()),
+            Verdict::Unknown => self.agreed.filter(|agreed| agreed.abs_diff(self.own) > ACCURACY),
         }
     }
 
@@ -139,11 +140,10 @@ impl ClusterTime {
         let has_own =
             |group: &[i64]| group[majority - 1].max(self.own).saturating_sub(group[0].min(self.own)) <= TOLERANCE;
         let agreeing = || clocks.windows(majority).filter(|group| spread(group) <= TOLERANCE);
-        self.verdict = match agreeing().min_by_key(|group| spread(group)) {
-            _ if agreeing().any(has_own) => Verdict::Right,
-            Some(group) => Verdict::Wrong {
-                majority: group[majority / 2],
-            },
+        // Every majority of the clocks contains the middle one.
+        self.verdict = match agreeing().next().map(|_| clocks[clocks.len() / 2]) {
+            Some(middle) if middle.abs_diff(self.own) <= ACCURACY && agreeing().any(has_own) => Verdict::Right,
+            Some(majority) => Verdict::Wrong { majority },
             None => Verdict::Unknown,
         };
         if self.is_known() {
@@ -173,7 +173,8 @@ mod tests {
     fn a_node_outside_the_ring_is_judged_by_a_majority_of_the_members() {
         for (own, expected) in [
             (100, Verdict::Right),
-            (-TOLERANCE, Verdict::Right),
+            (-2000, Verdict::Right),
+            (-20_000, Verdict::Wrong { majority: 0 }),
             (TOLERANCE + 1, Verdict::Wrong { majority: 0 }),
         ] {
             let mut time = ClusterTime {

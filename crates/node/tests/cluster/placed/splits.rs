@@ -490,7 +490,7 @@ fn patch_carts(world: &mut World, patch: BucketPatch) -> BucketView {
 }
 
 #[test]
-fn default_levels_become_local_when_a_patch_moves_a_bucket_to_regions() {
+fn default_levels_stay_when_a_patch_moves_a_bucket_to_regions() {
     let mut world = with_keys(World::formed(3));
     patch_carts(
         &mut world,
@@ -508,7 +508,7 @@ fn default_levels_become_local_when_a_patch_moves_a_bucket_to_regions() {
         },
     )
     .config;
-    assert_eq!((config.r, config.w), (Level::LocalQuorum, Level::LocalQuorum));
+    assert_eq!((config.r, config.w), (Level::Quorum, Level::Quorum));
 }
 
 #[test]

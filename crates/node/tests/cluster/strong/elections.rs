@@ -228,7 +228,7 @@ fn election_prolongs_a_lock_by_its_ttl_at_most() {
     let (leader, others) = world.roles();
     world.write(leader, lock(&key("a"), 5 * SECOND)).unwrap();
     // Within the limit, so the others do not correct it.
-    world.ahead = others.iter().map(|node| (*node, 20_000)).collect();
+    world.ahead = others.iter().map(|node| (*node, 1800)).collect();
     world.kill(leader);
     world.advance(4 * SECOND);
     assert_eq!(world.read(others[0], &key("a")), Ok(Some("held".into())));

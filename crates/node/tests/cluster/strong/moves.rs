@@ -144,7 +144,7 @@ fn home_leads_and_may_go_dark() {
     ) else {
         panic!()
     };
-    assert_eq!(view.survives, Some(api::Survives::Region));
+    assert_eq!(view.survives, api::Survives::Region);
     world.advance(4 * SECOND);
     world.write_all(id("n1"), "1");
     assert_eq!(

@@ -223,6 +223,7 @@ impl Cluster {
             let [enter, space] = netns::inside(index);
             let mut command = Command::new(enter);
             command.arg(space).arg("--").arg(&self.binary);
+            command.env("ANNULUS_INSECURE", "true");
             command
         } else {
             Command::new(&self.binary)

@@ -120,6 +120,7 @@ async fn drill(arguments: &Drill, nodes: &Nodes, region: &Region<'_>) -> Result<
     let copies = |(region, members): (&String, &Vec<Member>)| (region.clone(), members.len().min(COPIES) as u8);
     let declaration = Bucket {
         regions: Some(nodes.iter().map(copies).collect()),
+        w: Some(annulus_client::Quorum::LocalQuorum),
         ..Bucket::default()
     };
     Client::new([&arguments.url])?

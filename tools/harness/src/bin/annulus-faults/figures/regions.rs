@@ -149,6 +149,7 @@ impl Stage {
         let copies = regions.iter().map(|region| (region.name.to_owned(), NODES as u8));
         let declaration = Bucket {
             regions: Some(copies.collect()),
+            w: Some(annulus_client::Quorum::LocalQuorum),
             ..Bucket::default()
         };
         let client = Client::new(stage.here())?;
