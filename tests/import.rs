@@ -67,7 +67,16 @@ fn an_import_survives_the_loss_of_two_of_five_nodes() {
         .map(|node| format!("http://{}", cluster.http(node)))
         .collect::<Vec<_>>()
         .join(",");
-    let export = run(&["export", target.to_str().unwrap(), "--bucket", "tree", "--url", &others]);
+    let export = run(&[
+        "export",
+        target.to_str().unwrap(),
+        "--bucket",
+        "tree",
+        "--sloppy",
+        "true",
+        "--url",
+        &others,
+    ]);
     assert!(export.status.success(), "{}", String::from_utf8_lossy(&export.stderr));
     let (sent, got) = (tree(&source), tree(&target));
     assert_eq!(sent.keys().collect::<Vec<_>>(), got.keys().collect::<Vec<_>>());

@@ -210,10 +210,9 @@ fn check_data(cluster: &Cluster, expected: &Value) {
                 check_members(path, &cluster.get(node, path).json(), document);
             }
             let mut buckets = expected["buckets"].clone();
-            // Undeclared buckets have the present defaults.
-            let all = buckets["buckets"].as_array_mut().unwrap().iter_mut();
-            all.filter(|bucket| bucket["declared"] == false)
-                .for_each(|bucket| bucket["sloppy"] = false.into());
+            for bucket in buckets["buckets"].as_array_mut().unwrap() {
+                *bucket = as_shown_now(bucket);
+            }
             assert_eq!(cluster.get(node, "/v1/buckets").json(), buckets);
             assert_eq!(cluster.put(node, "/v1/kv/copy/new", b"to a standby").status, 409);
         }
@@ -263,15 +262,23 @@ fn declared(expected: &Value) -> impl Iterator<Item = &Value> {
     buckets.filter(|bucket| bucket["declared"] != false)
 }
 
+/// Undeclared buckets have the present defaults, and eventual ones say what they survive.
+fn as_shown_now(before: &Value) -> Value {
+    let mut bucket = before.clone();
+    if bucket["declared"] == false {
+        bucket["sloppy"] = false.into();
+    }
+    if bucket["survives"].is_null() {
+        let spares_one = bucket["n"] == 3 && bucket["w"] == "quorum";
+        bucket["survives"] = if spares_one { "node" } else { "nothing" }.into();
+    }
+    bucket
+}
+
 fn check_declarations(cluster: &Cluster, node: usize, expected: &Value) {
     for declared in declared(expected) {
         let path = format!("/v1/buckets/{}", declared["bucket"].as_str().unwrap());
-        let mut shown = cluster.get(node, &path).json();
-        // That is not stored, and earlier versions have shown it only for strong buckets.
-        if declared.get("survives").is_none() {
-            shown.as_object_mut().unwrap().remove("survives");
-        }
-        assert_eq!(shown, *declared);
+        assert_eq!(cluster.get(node, &path).json(), as_shown_now(declared));
     }
 }
 
