@@ -55,7 +55,10 @@ impl Hearing {
     pub(super) fn is_promise_kept(&self, write: &PreparedWrite) -> bool {
         match &self.promise {
             _ if self.missed.is_empty() => true,
-            Promise::ReplacesEarlier => planted(Mutant::MissedVersionStays),
+            Promise::ReplacesEarlier => {
+                planted(Mutant::MissedVersionStays)
+                    || (planted(Mutant::DeletesOnlyKnown) && own_version(write).is_none())
+            }
             Promise::OnlyWinner(_) => planted(Mutant::SecondWinner),
             Promise::Touches(checked) => {
                 let is_same =
