@@ -62,7 +62,9 @@ def test_overview_and_explain_name_a_killed_node(client: Client, cluster: LocalC
     assert (down[0].severity, down[0].nodes, third.report) == ("critical", [third.name], None)
     assert first.report and first.report.unreached == [third.name] and first.report.storage.free_bytes > 0
     availability = client.overview().availability
-    assert availability and availability.is_writable and availability.affected[0].fewest_copies < 3
+    assert availability
+    (undeclared,) = [each for each in availability.affected if each.undeclared]
+    assert (undeclared.unwritable, undeclared.fewest_copies) == (0, 2)
     assert ("node-down", [third.name]) in [(event.kind, event.nodes) for event in client.events()]
     assert (client.history().missing, client.history(first.name).missing) == ([third.name], [])
     assert any(size.bucket == "explained" and size.keys > 0 for size in client.bucket_sizes())

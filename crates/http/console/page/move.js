@@ -9,12 +9,16 @@ import { Confirm, card, facts, failure, note, onSubmit } from "./ui.js";
 
 /** @typedef {{cluster: Cluster, bucket: string, settings: Partial<Bucket>}} Props */
 
+/** The levels of writes for a bucket with several regions. */
+const LEVELS = { quorum: "Most of all copies", each_quorum: "Every region", local_quorum: "Their own region" };
+
 /** @param {Props & {started: (answer: Bucket) => void}} props */
 function Planner({ cluster, bucket, settings, started }) {
 	const [kind, setKind] = useState(settings.regions ? "regions" : "n");
 	const [dialog, setDialog] = useState(null);
 	const { busy, error, run } = useAction();
 	const present = new Map(Object.entries(settings.regions ?? {}));
+	const mayNeedLevel = kind === "regions" && present.size < 2 && !settings.consistency;
 	const members = cluster.nodes.filter((node) => node.in_ring);
 	const names = [...new Set([...members.map((node) => node.region), ...present.keys()])];
 
@@ -30,7 +34,8 @@ function Planner({ cluster, bucket, settings, started }) {
 		async function action() {
 			// A declaration takes no `if_epoch`. So the node checks just before it that the plan is still true.
 			await post("cluster/plan", { ...change, if_epoch: plan.epoch });
-			started(await post(`buckets/${bucket}`, { ...shape, ...(losesHome && { home: null }) }, "PATCH"));
+			const patch = { ...shape, ...(losesHome && { home: null }), ...(fields.w && { w: fields.w }) };
+			started(await post(`buckets/${bucket}`, patch, "PATCH"));
 		}
 		setDialog(html`<${Confirm} title="Move ${bucket}" verb="Start the move" action=${action} close=${() => setDialog(null)}>
 			${facts({ Now: copies(settings) ?? "the cluster's default", Then: shape.regions ? copies(shape) : `${shape.n} without regions` })}
@@ -51,6 +56,12 @@ function Planner({ cluster, bucket, settings, started }) {
 				kind === "n"
 					? number("Copies", "n", 1, settings.regions ? undefined : settings.n)
 					: names.map((name) => number(`Copies in ${name}`, `in ${name}`, 0, present.get(name) ?? 0))
+			}
+			${
+				mayNeedLevel &&
+				html`<label>Writes wait for<select name="w"><option value="">As before</option>
+					${Object.entries(LEVELS).map(([level, text]) => html`<option value=${level}>${text}</option>`)}
+				</select></label>`
 			}
 			<button aria-busy=${busy}>Show the plan</button>
 		</form>${failure(error)}${dialog}`;

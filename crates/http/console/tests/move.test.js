@@ -42,6 +42,11 @@ test("a bucket that was never declared moves to regions, and gives them up with 
     await enter(page, "Copies in eu", 2);
     await enter(page, "Copies in us", 1);
     await press(page, "Show the plan");
+    await press(page, "Start the move");
+    await see(dialog.getByRole("alert"), "several regions must name it");
+    await press(page, "Go back");
+    await page.getByLabel("Writes wait for").selectOption("quorum");
+    await press(page, "Show the plan");
     await see(dialog, "eu: 2, us: 1");
     await see(dialog, "Receives");
     await keep(page, "move-plan");
@@ -100,6 +105,7 @@ test("a move that waits for a node survives a reload, and can be cancelled on a 
     await page.getByLabel("Place").selectOption("regions");
     await enter(page, "Copies in eu", 1);
     await enter(page, "Copies in us", 1);
+    await page.getByLabel("Writes wait for").selectOption("local_quorum");
     await keep(page, "move-phone");
     await press(page, "Show the plan");
     await press(page, "Start the move");

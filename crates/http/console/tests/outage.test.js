@@ -13,7 +13,7 @@ const status = async (method, path) =>
 
 before(async () => {
   await nodes.up();
-  await nodes.send("PUT", "buckets/orders", '{"sloppy":false}');
+  await nodes.send("PUT", "buckets/orders", "{}");
   await nodes.send("PUT", "buckets/locks", '{"consistency":"strong"}');
   for (let i = 0; i < 25; i++) await nodes.send("PUT", `kv/orders/${i}?w=all`, "bread");
 });
@@ -46,7 +46,7 @@ test("the page says what can be read and written while nodes die, and lists the 
 
     await nodes.kill(3);
     await see(availability, /^\d+ of \d+ copies are missing/);
-    await see(availability, "Bucket orders: each key has at least 2 copies left.");
+    await see(availability, "Undeclared buckets, and orders: each key has at least 2 copies left.");
     await see(availability, "Bucket locks: each key has at least 2 copies left.");
     assert.deepEqual([await status("GET", "orders/1"), await status("PUT", "orders/new")], [200, 204]);
     await eventually(async () => (await status("PUT", "locks/a")) === 204);
@@ -59,7 +59,7 @@ test("the page says what can be read and written while nodes die, and lists the 
     await nodes.kill(2);
     await see(page, "Some data cannot be read or written through n1.");
     await page.getByRole("link", { name: "Show the buckets" }).click();
-    await see(availability, "Bucket orders: reads fail for all keys; writes fail for all keys");
+    await see(availability, "Undeclared buckets, and orders: reads fail for all keys; writes fail for all keys");
     await see(availability, "Bucket locks: reads fail for all keys; writes fail for all keys");
     await see(availability, "it may itself be cut off");
     assert.deepEqual([await status("GET", "orders/1"), await status("PUT", "orders/new")], [503, 503]);

@@ -41,7 +41,8 @@ async function located(bucket) {
 before(async () => {
   await nodes.up();
   await nodes.send("PUT", "kv/single/k", "bread");
-  const buckets = { single: { n: 1 }, full: { regions: { eu: 3 } }, spread: { regions: { eu: 2, us: 1 } } };
+  const spread = { regions: { eu: 2, us: 1 }, w: "quorum" };
+  const buckets = { single: { n: 1 }, full: { regions: { eu: 3 } }, spread };
   for (const [name, shape] of Object.entries(buckets)) {
     await eventually(() => nodes.send("PATCH", `buckets/${name}`, JSON.stringify(shape)));
     await eventually(async () => !(await get(`buckets/${name}`)).change);
