@@ -19,6 +19,7 @@ fn every_request(cluster: &Cluster) -> Vec<String> {
             ("post", "/v1/kv/{bucket}/{key}") => format!("POST {path}?op=touch&ttl=1h"),
             ("post", "/v1/accounts/{account}") => format!("POST {path}?op=token"),
             ("post", "/v1/links/{link}") => format!("POST {path}?op=promote"),
+            ("post", "/v1/cluster/init") => format!("POST {path}?nodes=1"),
             _ => format!("{} {path}", method.to_uppercase()),
         }));
     }

@@ -31,8 +31,7 @@ impl Keys {
                 prefix,
                 start: None,
                 limit: Some(PAGE),
-                // A copy must be complete, also of a bucket that is sloppy.
-                sloppy: sloppy.or(Some(false)),
+                sloppy,
             },
             is_over: false,
         })
@@ -43,7 +42,15 @@ impl Keys {
         if self.is_over {
             return Ok(None);
         }
-        let listing = self.client.list(&self.bucket, &self.page).await?;
+        // A copy must be complete, also of a bucket that is sloppy. A strong bucket refuses the parameter.
+        let strict = Page {
+            sloppy: self.page.sloppy.or(Some(false)),
+            ..self.page.clone()
+        };
+        let listing = match self.client.list(&self.bucket, &strict).await {
+            Err(error) if error.status() == Some(400) => self.client.list(&self.bucket, &self.page).await?,
+            listing => listing?,
+        };
         self.page.start = listing.next;
         self.is_over = self.page.start.is_none();
         Ok(Some(listing.keys))
