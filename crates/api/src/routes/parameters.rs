@@ -274,7 +274,7 @@ pub(super) const ANNULUS_SESSION: Parameter =
 pub(super) const NODES: Parameter = query(
     "nodes",
     "How many nodes form the cluster",
-    r#"{"type":"integer","minimum":1,"maximum":256,"examples":[3]}"#,
+    r#"{"type":"integer","minimum":1,"maximum":256,"format":"int32","examples":[3]}"#,
 )
 .required();
 pub(super) const IDEMPOTENCY_KEY: Parameter = header(
