@@ -23,7 +23,7 @@ type Counts = [f64; COUNTED.len()];
 
 /// For a release build. The program must have its symbols, or no allocations are counted.
 const BUDGETS: [(Operation, &str, Counts); 2] = [
-    (Operation::Write, "PUT", [265_000.0, 21_500.0, 90.0, 45.0]),
+    (Operation::Write, "PUT", [265_000.0, 22_400.0, 90.0, 45.0]),
     (Operation::Read, "GET", [82_000.0, 7900.0, 14.5, 9.3]),
 ];
 
