@@ -192,8 +192,13 @@ impl Declaring {
                     return Err(unnamed_w());
                 }
                 // A default `r` follows `w`. The patch remembers that, because it is applied again after the ring has changed.
-                let follows = gets_several || matches!(patch.w, Patch::Set(Level::Quorum) | Patch::Reset);
-                if follows && patch.r == Patch::Keep && matches!(present.config.r, Level::Quorum | Level::LocalQuorum) {
+                let follows = match present.config.r {
+                    Level::Quorum | Level::LocalQuorum => {
+                        gets_several || matches!(patch.w, Patch::Set(Level::Quorum) | Patch::Reset)
+                    }
+                    r => has_several && patch.w != Patch::Keep && r == present.config.w.seen_by(present.n),
+                };
+                if follows && patch.r == Patch::Keep {
                     patch.r = Patch::Reset;
                 }
                 patch.applied_to(&present).map(Some)

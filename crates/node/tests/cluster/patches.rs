@@ -202,6 +202,9 @@ fn a_second_region_needs_w_which_decides_r_and_what_the_bucket_survives() {
             panic!("{named:?}")
         };
         assert_eq!((view.config.r, view.config.w, view.survives), (r, w, survives));
+        world.advance(MINUTE);
+        let changed = config_in(world.ask(node, patch(|patch| patch.w = Patch::Set(Level::Quorum))));
+        assert_eq!(changed.r, Level::Quorum, "after w={w}");
     }
 }
 

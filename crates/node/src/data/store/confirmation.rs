@@ -236,7 +236,7 @@ impl Store {
         }) && cluster.is_epoch_confirmed()
     }
 
-    /// The number of partitions that have yet to catch up. Those that count without an absent owner are left out, and so are groups, which do too.
+    /// The number of partitions that have yet to catch up. While an owner is away, trusted partitions and groups are left out: they serve without it.
     pub(crate) fn count_unconfirmed(&self, cluster: &Cluster) -> usize {
         let counts = |partition: PartitionId| partition.placement.is_strong() || self.is_trusted(cluster, partition);
         let partitions = self.confirmation.unconfirmed.keys();
@@ -289,8 +289,8 @@ impl Store {
         !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }
 
-    /// The number of its partitions for which this node refuses even sloppy writes, because it has restarted or the ring has changed. Those that
-    /// will count in reads without waiting for an absent owner are included until they do.
+    /// The number of its partitions that this node does not serve yet, because it has restarted or the ring has changed. It refuses even sloppy
+    /// writes for them, or it reaches all their owners and does not count in reads yet.
     pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
         let will_count = |partition: PartitionId| {
             let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
