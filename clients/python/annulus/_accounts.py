@@ -14,7 +14,7 @@ from ._cluster import Plan, Request
 from ._http import Response
 from ._json import to_json
 from ._methods import checked, method
-from ._options import as_list, check_names, check_type
+from ._options import NO_CONDITION, as_list, check_names, check_type
 from ._strong import condition_headers
 from ._values import Key, parse_time, time_text
 
@@ -72,7 +72,7 @@ class Accounts(BaseClient):
         monitor: bool = False,
         limits: AccountLimits | None = None,
         expires: datetime | None = None,
-        if_match: str | None = None,
+        if_match: str | None = NO_CONDITION,
         if_absent: bool = False,
     ) -> Plan[Account]:
         """Creates an account, or replaces all its settings. Only a new account has a `token`.

@@ -12,7 +12,7 @@ from typing import Any
 from ._http import Response
 from ._json import to_json
 from ._methods import checked
-from ._options import Duration, check_if_match, json_members
+from ._options import NO_CONDITION, Duration, etag_to_match, json_members
 from ._values import Key, Version, checked_meta, encode, parse_time
 
 
@@ -22,7 +22,7 @@ class Line:
 
     key: Key
     _: KW_ONLY
-    if_match: str | None = None
+    if_match: str | None = NO_CONDITION
     """The key must have this ETag. A key without a value matches none."""
     if_absent: bool = False
     """The key must have no value."""
@@ -102,9 +102,8 @@ class LineResult:
 
 
 def line_bytes(bucket: str, key: bytes, line: Line) -> bytes:
-    check_if_match(line.if_match)
     members = {"bucket": bucket, "key_base64": b64encode(key).decode(), **line._members()}
-    members |= {"if_match": line.if_match, "if_none_match": "*" if line.if_absent else None}
+    members |= {"if_match": etag_to_match(line.if_match), "if_none_match": "*" if line.if_absent else None}
     return to_json(json_members(members)) + b"\n"
 
 

@@ -54,7 +54,7 @@ from ._inspect import (
 from ._json import as_bytes, to_json
 from ._methods import method
 from ._options import (
-    Duration,
+    NO_CONDITION, Duration,
     GetOptions,
     PutOptions,
     ReadOptions,
@@ -180,6 +180,14 @@ class BaseClient:
         return str(response.json()["id"])
 
     @method
+    def init(self, nodes: int) -> Plan[list[str]]:
+        """Forms a cluster of so many empty nodes, unless it exists. Returns its nodes. Needs an administrator."""
+        params = {"nodes": str(nodes)}
+        request = Request("init", "POST", "/v1/cluster/init", is_write=True, params=params, is_idempotent=True)
+        response = yield from self._cluster.send(request, self._cluster.end())
+        return [node["name"] for node in response.json()["nodes"]]
+
+    @method
     def overview(self) -> Plan[Overview]:
         """Returns what all nodes report about themselves, and what needs attention. Needs the right to monitor."""
         response = yield from self._cluster.send(Request("overview", "GET", "/v1/overview"), self._cluster.end())
@@ -253,7 +261,7 @@ class BaseBucket:
         key: Key,
         *,
         context: str | None = None,
-        if_match: str | None = None,
+        if_match: str | None = NO_CONDITION,
         idempotency_key: str | None = None,
         **options: Unpack[WriteOptions],
     ) -> Plan[str]:
@@ -582,7 +590,7 @@ class Values(BaseBucket):
         value: Any,
         *,
         context: str | None = None,
-        if_match: str | None = None,
+        if_match: str | None = NO_CONDITION,
         if_absent: bool = False,
         content_type: str | None = None,
         meta: Mapping[str, str] | None = None,
@@ -615,7 +623,7 @@ class Values(BaseBucket):
         value: Any,
         *,
         context: str | None = None,
-        if_match: str | None = None,
+        if_match: str | None = NO_CONDITION,
         if_absent: bool = False,
         content_type: str | None = None,
         meta: Mapping[str, str] | None = None,
@@ -639,7 +647,7 @@ class Values(BaseBucket):
         options: PutOptions,
     ) -> Plan[Written]:
         context, if_match, if_absent = conditions
-        if idempotent and (if_match is not None or if_absent):
+        if idempotent and (if_match != NO_CONDITION or if_absent):
             raise ValueError("a write with a condition cannot be idempotent: it would fail after its own first attempt")
         content, usual_type = encode(value)
         headers = {META + name: text for name, text in checked_meta(meta).items()}
@@ -670,7 +678,7 @@ class Values(BaseBucket):
 
     @method
     def touch(
-        self, key: Key, *, ttl: Duration, if_match: str | None = None, **options: Unpack[WriteOptions]
+        self, key: Key, *, ttl: Duration, if_match: str | None = NO_CONDITION, **options: Unpack[WriteOptions]
     ) -> Plan[bool]:
         """Lets the value expire after `ttl` from now, or never with `ttl="never"`. Returns whether there is a value.
 
@@ -750,7 +758,7 @@ class Values(BaseBucket):
                 )
             content, content_type = encode(value)
             headers = {"content-type": content_type, **condition_headers(seen.context)}
-            unchanged = condition_headers(None, seen.etag) if seen.versions else condition_headers(None, None, True)
+            unchanged = condition_headers(None, seen.etag) if seen.versions else condition_headers(None, if_absent=True)
             expiry: dict[str, Any] = {}
             if seen.versions and "ttl" not in writing:
                 expiry = {"expires": time_text(seen.expires)} if seen.expires else {"ttl": "never"}

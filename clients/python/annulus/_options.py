@@ -171,9 +171,17 @@ def as_list(items: Iterable[T], what: str) -> list[T]:
     return list(items)
 
 
-def check_if_match(etag: str | None) -> None:
-    if etag is not None and not (isinstance(etag, str) and etag):
-        raise TypeError(f"if_match must be an ETag, such as entry.etag, not {etag!r}. Nothing was written")
+NO_CONDITION = "(no condition)"
+"""The default of `if_match`. `None` is refused: it may be the `etag` of an entry that has none."""
+
+
+def etag_to_match(if_match: str | None) -> str | None:
+    if not (isinstance(if_match, str) and if_match):
+        raise TypeError(
+            f"if_match must be an ETag, such as entry.etag, not {if_match!r}. Nothing was written. If an entry has no "
+            "etag, pass its context. To write without a condition, leave if_match out"
+        )
+    return None if if_match == NO_CONDITION else if_match
 
 
 def advice_for(name: str, known: Collection[str]) -> str:

@@ -172,3 +172,7 @@ def test_steps_of_a_proxy_do_no_harm() -> None:
         Step("edge", "", 0, 0, 0),
     ]
     assert steps_of("") == []
+
+
+def test_init_leaves_a_formed_cluster_alone(client: Client) -> None:
+    assert client.init(5) == [node.name for node in client.overview().nodes]

@@ -179,6 +179,14 @@ export class Client extends Buckets {
     }));
   }
 
+  /** Forms a cluster of so many empty nodes, unless it exists. Returns its nodes. Needs an administrator. */
+  async init(nodes: number, options: CallOptions = {}): Promise<string[]> {
+    const path = `/v1/cluster/init?nodes=${encodeURIComponent(nodes)}`;
+    const request = { operation: "init", method: "POST", path, isWrite: true, isIdempotent: true };
+    const { body } = await this.cluster.send(request, this.cluster.begin(options));
+    return JSON.parse(toText(body)).nodes.map((node: Node) => node.name);
+  }
+
   /** Returns what all nodes report about themselves, and what needs attention. Needs the right to monitor. */
   async overview(options: CallOptions = {}): Promise<Overview> {
     const request = { operation: "overview", method: "GET", path: "/v1/overview" };

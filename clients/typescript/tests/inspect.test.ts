@@ -125,3 +125,9 @@ test("a node tells whether data is available, what has happened, and how large b
   assert.equal((await client.history({ node: name })).stepSeconds, 10);
   assert.equal((await client.bucketSizes()).find((size) => size.bucket === "measured")?.sampledKeys, 1);
 });
+
+test("init leaves a formed cluster alone", async () => {
+  const names = (await client.overview()).nodes.map((member) => member.name);
+  assert.deepEqual(await client.init(5), names);
+  await assert.rejects(client.init(0), /from 1 to 256/);
+});

@@ -17,6 +17,7 @@ from .._buckets import Values, base64
 from .._clients import Client
 from .._cluster import Plan
 from .._errors import AnnulusError, BatchError, ConditionFailedError, OutcomeUnknownError
+from .._options import NO_CONDITION
 from .._running import carry_out, carry_out_async
 from .._values import Key
 
@@ -140,7 +141,7 @@ class Store(Values):
             if condition == "if absent":
                 return not (yield from self.contains(name))
             return (yield from self.remove(name)) or condition == "always"
-        conditions = (None, "*" if condition == "if present" else None, condition == "if absent")
+        conditions = (None, "*" if condition == "if present" else NO_CONDITION, condition == "if absent")
         is_idempotent = condition == "always"
         try:
             yield from self._put(name, data, conditions, None, None, is_idempotent, None, {"ttl": ttl_of(timeout)})
