@@ -1,4 +1,4 @@
-//! The clients. They read and write random keys, and record every request and its reply. Each value contains the number of its write.
+//! The clients. They read, list and write random keys, and record every request and its reply. Each value contains the number of its write.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use annulus_checker::{Action, Counted, Operation, Outcome, Replaces};
 use annulus_client::{
-    Cause, Client, Condition, Context, Durability, Error as ClientError, Options, Outcome as Left, Put, Quorum, Read,
-    Replicas, Written,
+    Cause, Client, Condition, Context, Durability, Error as ClientError, Options, Outcome as Left, Page, Put, Quorum,
+    Read, Replicas, Written,
 };
 use annulus_harness::{Driver, Pace};
 use rand::rngs::StdRng;
@@ -23,6 +23,7 @@ pub(crate) const SIBLINGS: &str = "registers";
 pub(crate) const LWW: &str = "last";
 /// The longest request timeout.
 pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_secs(2);
+const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of recent sights kept per key. The older ones provide stale contexts.
 const SIGHTS: usize = 8;
 /// How long a client avoids a node that did not answer. Otherwise, all clients would soon wait for nodes that are down.
@@ -111,6 +112,8 @@ struct Guard {
 enum Answer {
     Read(Result<Read, ClientError>),
     Written(Result<Written, ClientError>),
+    /// Whether a listing has named the key.
+    Listed(bool),
 }
 
 impl OneClient<'_> {
@@ -125,7 +128,25 @@ impl OneClient<'_> {
         let durable = options.durability != Some(Durability::Memory);
         let (action, answer, start_us, end_us);
         match self.rng.random_range(0..100) {
-            0..45 => {
+            0..3 => {
+                let page = Page {
+                    prefix: key.clone().into(),
+                    limit: Some(1),
+                    ..Page::default()
+                };
+                start_us = self.recorder.now_us();
+                // A listing needs owners of all partitions. So its failure says nothing about the key.
+                let Ok(Ok(listing)) = tokio::time::timeout(LISTING_TIMEOUT, client.list(bucket, &page)).await else {
+                    return;
+                };
+                end_us = self.recorder.now_us();
+                if listing.keys.is_empty() && listing.next.is_some() {
+                    return;
+                }
+                let is_named = listing.keys.first().is_some_and(|first| first[..] == *key.as_bytes());
+                (action, answer) = (Action::Get { strict: true }, Answer::Listed(is_named));
+            }
+            3..45 => {
                 let strict = options.sloppy.is_none();
                 start_us = self.recorder.now_us();
                 let read = client.get(bucket, key, &options).await;
@@ -220,6 +241,15 @@ impl OneClient<'_> {
                 let (answered, n) = counts(replicas, asked);
                 self.saw(place, read.context(), etag(&read), values.clone());
                 operation.outcome = Outcome::Read { values, answered, n };
+            }
+            Answer::Listed(is_named) => {
+                let (values, (answered, n)) = (Vec::new(), counts(None, None));
+                sample.asks_all = false;
+                operation.outcome = if is_named {
+                    Outcome::Listed { answered, n }
+                } else {
+                    Outcome::Read { values, answered, n }
+                };
             }
             Answer::Written(Ok(written)) => {
                 let (answered, n) = counts(written.replicas, asked);
