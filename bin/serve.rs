@@ -560,6 +560,7 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         min_free_bytes: config.min_free_bytes.0,
         hint_bytes_per_peer: config.hint_bytes_per_peer.0,
         max_log_entries: config.max_log_entries,
+        max_read_bytes: limits(config).max_inflight_bytes.saturating_mul(2),
         history_bytes: config.change_history.0,
         link_delete_lifetime: config.link_delete_lifetime.0,
         hint_lifetime: config.hint_lifetime.0,

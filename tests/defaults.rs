@@ -4,6 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use crate::support::{Cluster, eventually, run};
 
@@ -114,4 +115,148 @@ fn answers_that_nobody_reads_count_towards_the_limit_until_their_clients_leave()
     assert_eq!(cluster.get(0, "/v1/kv/b/small").status, 200);
     drop(idle);
     eventually("the memory to be free", || cluster.get(0, "/v1/kv/b/k").status == 300);
+}
+
+/// Lets a node abort if it asks the system for more than so many further bytes.
+#[cfg(target_os = "linux")]
+fn cap_memory(cluster: &Cluster, node: usize, more: u64) {
+    let pid = cluster.pid(node);
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let data = status.lines().find_map(|line| line.strip_prefix("VmData:")).unwrap();
+    let bytes = (data.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10) + more;
+    let limits = [format!("--pid={pid}"), format!("--data={bytes}"), "--core=0".to_owned()];
+    assert!(Command::new("prlimit").args(limits).status().unwrap().success());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn nodes_stay_below_a_cap_whatever_their_clients_ask_for_and_do_not_read() {
+    const KEYS: usize = 48;
+    let cluster = Cluster::start_with(3, &["--max-inflight-bytes", "8MiB", "--cache-bytes", "16MiB"]);
+    let strong = cluster.put(0, "/v1/buckets/strong", br#"{"consistency":"strong"}"#);
+    assert_eq!(strong.status, 200);
+    for (bucket, key) in ["b", "strong"]
+        .into_iter()
+        .flat_map(|bucket| (0..KEYS).map(move |key| (bucket, key)))
+    {
+        let path = format!("/v1/kv/{bucket}/{key}");
+        eventually("a write", || {
+            cluster.put(0, &path, &vec![key as u8; 1 << 20]).status == 204
+        });
+    }
+    (0..3).for_each(|node| cap_memory(&cluster, node, 256 << 20));
+    let get = |path: String| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let batch = |bucket: &str| {
+        let lines = (0..KEYS).map(|key| format!("{{\"op\":\"get\",\"bucket\":\"{bucket}\",\"key\":\"{key}\"}}\n"));
+        let body: String = lines.collect();
+        format!(
+            "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    let kinds: [(&str, &dyn Fn(usize) -> String); 5] = [
+        ("values", &|client| get(format!("/v1/kv/b/{}", client % KEYS))),
+        ("strong values", &|client| {
+            get(format!("/v1/kv/strong/{}", client % KEYS))
+        }),
+        ("batches", &|_| batch("b")),
+        ("strong batches", &|_| batch("strong")),
+        ("feeds", &|_| get("/v1/changes/b?since=0&include=value".to_owned())),
+    ];
+    for (kind, request) in kinds {
+        // After small answers, the node expects no large ones.
+        (0..60).for_each(|_| drop(cluster.get(0, "/v1/kv/b/none")));
+        let mut clients = Vec::from_iter((0..400).map(|_| TcpStream::connect(cluster.http(0)).unwrap()));
+        cluster.signal(0, "STOP");
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.write_all(request(number).as_bytes()).unwrap();
+        }
+        cluster.signal(0, "CONT");
+        let mut served = 0;
+        for client in &clients {
+            let mut status = [0; 12];
+            assert_eq!(client.peek(&mut status).ok(), Some(12), "{kind}: {}", cluster.log(0));
+            served += usize::from(status.ends_with(b"200"));
+        }
+        assert!(served > 0, "{kind}");
+        drop(clients);
+        for node in 0..3 {
+            eventually(kind, || cluster.get(node, "/v1/kv/b/0").status == 200);
+        }
+    }
+}
+
+#[test]
+fn a_lost_node_ends_and_leaves_its_data_for_an_export() {
+    let mut cluster = Cluster::start(4);
+    for key in 0..10 {
+        assert_eq!(cluster.put(0, &format!("/v1/kv/b/{key}?w=all"), b"v").status, 204);
+    }
+    cluster.kill(3);
+    eventually("the removal", || {
+        let removal = run(&[
+            "ring",
+            "remove",
+            "n4",
+            "--lost",
+            "--yes",
+            "--wait",
+            "--url",
+            cluster.http(0),
+        ]);
+        removal.status.success()
+    });
+    for _ in 0..2 {
+        cluster.launch(3);
+        assert_eq!(cluster.await_exit(3), Some(1));
+    }
+    let (directory, archive) = (cluster.flag(3, "--data-dir"), cluster.path().join("old.archive"));
+    assert!(cluster.log(3).contains(&format!("--archive --data-dir {directory}")));
+    let export = run(&[
+        "export",
+        archive.to_str().unwrap(),
+        "--archive",
+        "--data-dir",
+        &directory,
+    ]);
+    assert!(export.status.success(), "{export:?}");
+    assert!(fs::read_to_string(archive).unwrap().contains(r#""key""#));
+}
+
+#[test]
+fn a_directory_that_was_copied_back_has_no_vote_in_a_strong_bucket() {
+    let mut cluster = Cluster::start(3);
+    let (key, directory) = ("/v1/kv/accounts/eve", cluster.flag(1, "--data-dir"));
+    let copy = cluster.path().join("copy");
+    assert_eq!(
+        cluster
+            .put(0, "/v1/buckets/accounts", br#"{"consistency":"strong"}"#)
+            .status,
+        200
+    );
+    eventually("the first write", || cluster.put(0, key, b"100").status == 204);
+    for node in [1, 2] {
+        eventually("a copy", || {
+            cluster.get(node, &format!("{key}?stale=true")).body == b"100"
+        });
+    }
+    [2, 1].into_iter().for_each(|node| cluster.kill(node));
+    assert!(
+        Command::new("cp")
+            .args(["-a", &directory])
+            .arg(&copy)
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.restart(1);
+    eventually("the second write", || cluster.put(0, key, b"0").status == 204);
+    [0, 1].into_iter().for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(copy, directory).unwrap();
+    cluster.launch(1);
+    cluster.restart(2);
+    assert_eq!(cluster.get(2, key).status, 503);
+    cluster.restart(0);
+    eventually("the acknowledged value", || cluster.get(2, key).body == b"0");
 }

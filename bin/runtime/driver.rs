@@ -223,7 +223,7 @@ impl Driver<'_> {
                 Ended::DiskFailed(reason.to_owned())
             }
         });
-        let duplicate = node.replaced_by().map(|duplicate| duplicate.peer.clone());
+        let refusal = self.refusal(&node);
         drop(node);
         for effect in effects.drain(..) {
             self.execute(effect)?;
@@ -231,20 +231,28 @@ impl Driver<'_> {
         let ended_at = self.cell.clock.instant();
         self.counters
             .count_round(count, ended_at.saturating_duration_since(now.monotonic));
-        match duplicate {
-            Some(address) => Err(Ended::Refused(self.replaced(&address))),
-            None => failure.map_or(Ok(ended_at), Err),
-        }
+        refusal.map(Ended::Refused).or(failure).map_or(Ok(ended_at), Err)
     }
 
-    fn replaced(&self, address: &str) -> String {
-        let directory = self.directory.borrow();
-        format!(
-            "another process with this node's name has replaced it, at {address}. So this one has stopped, and acknowledges nothing more. Its \
-             data directory keeps all its data, and may have writes and hints that no other node has. To get them, run: annulus export \
-             old.archive --archive --data-dir {}",
-            directory.path().display()
-        )
+    /// Why the node must not run with its data directory.
+    fn refusal(&self, node: &Node) -> Option<String> {
+        let reason = match node.replaced_by() {
+            Some(duplicate) => format!(
+                "another process with this node's name has replaced it, at {}. So this one has stopped, and acknowledges nothing more",
+                duplicate.peer
+            ),
+            None if node.is_given_up() => {
+                "this node was declared lost, so its data could bring back what was deleted since. To use the node \
+                                           again, start it with an empty data directory, and run `annulus ring add`"
+                    .to_owned()
+            }
+            None => return None,
+        };
+        Some(format!(
+            "{reason}. Its data directory keeps all its data, and may have writes and hints that no other node has. To get them, run: annulus \
+             export old.archive --archive --data-dir {}",
+            self.directory.borrow().path().display()
+        ))
     }
 
     fn execute(&mut self, effect: Effect) -> Result<(), Ended> {

@@ -6,6 +6,7 @@ use std::cell::LazyCell;
 use crate::context::CausalContext;
 use crate::dot::Dot;
 use crate::object::{ConflictPolicy, Object};
+use crate::time::Timestamp;
 use crate::version::Version;
 
 /// A time in which a bucket had another policy than now. What expired then is judged by that policy, because that is what readers have seen.
@@ -49,6 +50,12 @@ impl Object {
         }
     }
 
+    /// The dots of the versions whose own expiry has not come at this time.
+    pub fn unexpired(&self, wall_ms: u64) -> impl Iterator<Item = Dot> {
+        let versions = self.versions().iter();
+        versions.filter_map(move |(dot, version)| (!version.is_expired(wall_ms)).then_some(*dot))
+    }
+
     /// The dots of the versions that make no difference to readers at this time.
     pub(crate) fn ineffective(&self, wall_ms: u64, policy: ConflictPolicy) -> CausalContext {
         let mut dots = self.expired(wall_ms, policy);
@@ -84,6 +91,21 @@ impl Object {
             object.to_mut().versions.retain(|(dot, _)| !expired.contains(*dot));
         }
         object
+    }
+
+    /// The object with each expiry moved by the milliseconds that `delay` returns for the version's timestamp. `None` if none moves.
+    pub fn postponed(&self, delay: impl Fn(Timestamp) -> i64) -> Option<Object> {
+        let moves =
+            |version: &Version| version.expires.is_some() && !version.is_deduction() && delay(version.modified) != 0;
+        let mut object = self
+            .versions
+            .iter()
+            .any(|(_, version)| moves(version))
+            .then(|| self.clone())?;
+        for (_, version) in object.versions.iter_mut().filter(|(_, version)| moves(version)) {
+            version.postpone(delay(version.modified));
+        }
+        Some(object)
     }
 
     /// The delta that deletes the versions that are [`expired`](Object::expired) at this time.

@@ -51,7 +51,7 @@ pub use linked::{Admitted, Export, Merge, MergeEffect};
 pub use object::{ConflictPolicy, Object, etag, revision_of};
 pub use replacement::{Contents, Replacement};
 pub use run::Span;
-pub use time::{HybridClock, Instant, MAX_SKEW, SkewError, Timestamp};
+pub use time::{HybridClock, Instant, MAX_CLOCK_STEP, MAX_SKEW, SkewError, Timestamp};
 pub use token::{MAX_TOKEN_BYTES, TokenError, TokenKey, sealed_bytes};
 pub use typed::{
     Change, ChangeError, Contribution, Coordinator, Element, Field, MAX_COLLECTION_BYTES, MAX_ELEMENT_BYTES,

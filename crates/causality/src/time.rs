@@ -13,6 +13,9 @@ use crate::codec::{DecodeError, Reader, put_varint};
 /// Without this limit, one clock that runs far ahead would pull all others with it.
 pub const MAX_SKEW: Duration = Duration::from_secs(60);
 
+/// If the wall clock and the monotonic one drift apart by more than so many milliseconds, the wall clock has jumped.
+pub const MAX_CLOCK_STEP: u64 = 500;
+
 /// Monotonic nanoseconds since the process started.
 ///
 /// Pure code never reads a clock. Its caller passes the time in, so that a simulator can run years in minutes.

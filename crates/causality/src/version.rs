@@ -120,6 +120,11 @@ impl Version {
         self.expires.is_some_and(|expires| wall_ms >= expires)
     }
 
+    /// Moves the expiry, if there is one, by so many milliseconds.
+    pub fn postpone(&mut self, millis: i64) {
+        self.expires = self.expires.map(|expires| expires.saturating_add_signed(millis));
+    }
+
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.value.len() + 64);

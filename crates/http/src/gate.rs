@@ -142,8 +142,8 @@ impl Gate {
             let detail = "the node's memory for answers is used up by clients that have not read theirs; retry";
             return Err(OVERLOADED.because(detail).fact("outcome", "none"));
         }
-        let gate = Arc::clone(self);
-        Ok(Bytes::from_owner(Unsent { answer, gate }))
+        let (gate, bytes) = (Arc::clone(self), answer.len());
+        Ok(guarded(answer, AnswerMemory { gate, bytes }))
     }
 
     /// Whether unsent answers take half of their memory, so that no client should ask for several at once.
@@ -221,7 +221,7 @@ impl PageMemory {
         self.gate
             .page_bytes
             .subtract(std::mem::replace(&mut self.bytes, page.len()));
-        Bytes::from_owner(HeldPage { page, _memory: self })
+        guarded(page, self)
     }
 }
 
@@ -231,32 +231,27 @@ impl Drop for PageMemory {
     }
 }
 
-struct HeldPage {
-    page: Bytes,
-    _memory: PageMemory,
-}
-
-impl AsRef<[u8]> for HeldPage {
-    fn as_ref(&self) -> &[u8] {
-        &self.page
-    }
-}
-
-struct Unsent {
-    answer: Bytes,
+/// Guard of the memory for an answer that was not sent yet.
+struct AnswerMemory {
     gate: Arc<Gate>,
+    bytes: usize,
 }
 
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.answer
-    }
-}
-
-impl Drop for Unsent {
+impl Drop for AnswerMemory {
     fn drop(&mut self) {
-        self.gate.answer_bytes.subtract(self.answer.len());
+        self.gate.answer_bytes.subtract(self.bytes);
     }
+}
+
+/// The same bytes, which keep a guard until their last clone is dropped.
+pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G>(Bytes, G);
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Guarded(bytes, guard))
 }
 
 /// Guard of the memory reserved for a body.

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use annulus_causality::Version;
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use crate::gate::guarded;
 use crate::limits::Limits;
 use crate::problem::{OVERLOADED, Problem};
 
@@ -87,9 +87,8 @@ impl ReadTurns {
         if let (Some(turn), [version]) = (turn, versions)
             && bytes > SENT_AT_ONCE_BYTES
         {
-            let (_sent, is_sent) = oneshot::channel();
-            let value = std::mem::take(&mut version.value);
-            version.value = Bytes::from_owner(Unsent { value, _sent });
+            let (sent, is_sent) = oneshot::channel::<()>();
+            version.value = guarded(std::mem::take(&mut version.value), sent);
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(LONGEST_SENDING, is_sent).await;
                 drop(turn);
@@ -100,18 +99,6 @@ impl ReadTurns {
 
 /// The memory that a read has reserved.
 pub(crate) type Turn = OwnedSemaphorePermit;
-
-/// A value that tells when it is dropped.
-struct Unsent {
-    value: Bytes,
-    _sent: oneshot::Sender<()>,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.value
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -61,6 +61,10 @@ mutants! {
     GuardIgnored,
     /// A delete without a token removes only what its coordinator knows.
     DeletesOnlyKnown,
+    /// An owner does not report a value that a write has missed, if an unfinished delete has removed it there.
+    DeleteHidesMissed,
+    /// A node that reaches no other member accepts tokens.
+    TokenTrustedAlone,
     /// A hint is deleted when it is sent, not when the owner has stored it.
     HintForgottenWhenSent,
     /// A hint is deleted if its owner stays away for too long.
@@ -69,6 +73,8 @@ mutants! {
     UnboundedRequests,
     /// Clients can read expired versions.
     ExpiredShown,
+    /// When all clocks jump ahead, earlier values expire by the new time.
+    JumpEndsValues,
     /// When one version expires, all versions of its key are deleted.
     WholeKeyExpires,
     /// When an object with an expiry time is written again, its new expiry time is not indexed.

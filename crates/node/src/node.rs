@@ -156,6 +156,9 @@ impl Node {
             self.with_control(ControlPlane::wake_receivers);
         }
         self.outbox.take_effects(effects);
+        if self.store.is_given_up {
+            effects.retain(|effect| !matches!(effect, Effect::Send { .. }));
+        }
     }
 
     /// Handles one input. Call [`Node::finish`] after each round of inputs.
@@ -429,6 +432,11 @@ impl Node {
     /// Why the disk failed. After a failure, the node serves nothing until it is opened again.
     pub fn failure(&self) -> Option<&str> {
         self.store.failure()
+    }
+
+    /// Whether the ring has gone on without this node's data. Its process must end, and its directory never serves again.
+    pub fn is_given_up(&self) -> bool {
+        self.store.is_given_up
     }
 
     /// The process that has taken this node's place in the cluster. The node serves nothing any more, and must stop.

@@ -1,6 +1,7 @@
 //! What leaves the node: its effects, and what it counts, records and logs on the way.
 
 pub(crate) mod counters;
+pub(crate) mod read_memory;
 pub(crate) mod recorder;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
 use self::counters::Counters;
+use self::read_memory::ReadMemory;
 use self::recorder::Recorder;
 use crate::io::{Effect, Severity};
 use crate::settings::Settings;
@@ -26,6 +28,7 @@ const KEPT_EFFECTS: usize = 1024;
 pub(crate) struct Outbox {
     pub(crate) counters: Counters,
     pub(crate) recorder: Recorder,
+    pub(crate) read_memory: ReadMemory,
     /// The effects since they were last taken.
     effects: Vec<Effect>,
     /// Who gets the last message among them.
@@ -43,6 +46,7 @@ impl Outbox {
         Outbox {
             counters: Counters::default(),
             recorder: Recorder::with_bytes(settings.recorder_bytes),
+            read_memory: ReadMemory::new(settings.max_read_bytes),
             effects: Vec::new(),
             last_receiver: None,
             warned: BTreeMap::new(),
@@ -62,6 +66,7 @@ impl Outbox {
         into.shrink_to(KEPT_EFFECTS);
         std::mem::swap(&mut self.effects, into);
         self.last_receiver = None;
+        self.read_memory.end_round();
     }
 
     /// Whether this peer gets the last message among these effects.

@@ -96,6 +96,8 @@ pub struct Settings {
     pub watches: usize,
     /// Limit for requests in progress. Further requests are refused.
     pub max_tasks: usize,
+    /// Limit for the large values that reads in progress hold, and for those in the replies of one round. Further reads of such values are refused.
+    pub max_read_bytes: usize,
     /// Limit for the length of a session's token. The simulator lowers it, so that sessions forget what they have seen.
     pub session_bytes: usize,
     /// Memory for the events of the flight recorder.
@@ -145,6 +147,7 @@ impl Settings {
             heartbeat: Duration::from_millis(500),
             watches: 4,
             max_tasks: 20_000,
+            max_read_bytes: 512 << 20,
             session_bytes: MAX_SESSION_BYTES,
             recorder_bytes: 64 << 10,
             slow_request: None,

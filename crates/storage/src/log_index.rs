@@ -185,6 +185,21 @@ impl LogIndex {
         Some(named)
     }
 
+    /// The batches with an entry for this key that names one of these dots.
+    pub(crate) fn batches_of(&self, partition: PartitionId, key: KeyHash, dots: &CausalContext) -> Vec<u64> {
+        let Some(Entries { places, .. }) = self.partitions.get(partition) else {
+            return Vec::new();
+        };
+        let entries = dots.spans().flat_map(|span| {
+            let (first, last) = span.dots().into_inner();
+            let from_last = places.range(..=(last.actor, last.counter)).rev();
+            from_last.take_while(move |((actor, _), place)| *actor == first.actor && place.end >= first.counter)
+        });
+        entries
+            .filter_map(|(_, place)| (place.key == key).then_some(place.batch))
+            .collect()
+    }
+
     /// The first batch that names the beginning of one of these ranges. `None` if one of the beginnings is no longer named.
     pub(crate) fn first_batch(
         &self,

@@ -175,6 +175,7 @@ fn scope(mutant: Mutant) -> Scope {
             &["cycles", "own-keys"],
             Some(3),
         ),
+        Mutant::TokenTrustedAlone => (&["administrators", "isolate"], &["registers"], Some(3)),
         Mutant::EditRestoresToken => (&["administrators"], &["registers"], Some(3)),
         Mutant::MissedDeleteUnexplained => (&["questions", "isolate", "no-catch-up"], &["cycles"], Some(3)),
         Mutant::ForgottenInOtherRing => (&["undone"], &["sessions"], Some(5)),
@@ -184,6 +185,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::SecondWinner => (&["one-way", "pause", "bridge"], &["counters"], Some(3)),
         Mutant::DoubtForgottenByRestart => (&["old-copy-alone", "isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::DeletesOnlyKnown | Mutant::MissedVersionStays => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
+        Mutant::DeleteHidesMissed => (&["isolate", "one-way", "crash", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (
             &["isolate", "blackout", "no-handoff"],
             &["registers", "churn", "lww"],
@@ -193,6 +195,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::CountedInRecovery => (&["wipe", "crash", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::OverdueHintDropped => (&["isolate", "no-handoff"], &["registers"], Some(5)),
         Mutant::WholeKeyExpires => (&["slow-link", "isolate"], &["ttl"], None),
+        Mutant::JumpEndsValues => (&["clock-leap"], &["ttl"], None),
         Mutant::OwnClockTrusted => (&["clock-years"], &["lww"], None),
         Mutant::OldTotalAddedTo => (&["isolate", "partition", "no-handoff"], &["tallies"], Some(5)),
         Mutant::RemovalSentAlone => (&["isolate", "reset", "no-catch-up"], &["carts"], Some(3)),

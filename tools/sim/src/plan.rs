@@ -93,6 +93,8 @@ pub struct Plan {
     /// `None` if the cluster is not backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<PlannedBackup>,
+    /// Whether `annulus init` forms the cluster, and not `--bootstrap-expect`.
+    pub(crate) has_init: bool,
 }
 
 fn default_history() -> u64 {
@@ -253,6 +255,7 @@ impl Plan {
             linked: None,
             strong: None,
             backup: None,
+            has_init: false,
         };
         if rng.random_bool(0.5) {
             let node = rng.random_range(0..nodes);
@@ -296,11 +299,15 @@ impl Plan {
             }
         }
         plan.draw_moves(scope);
+        plan.has_init = seed % 5 == 2 && scope.faults.is_empty() && plan.linked.is_none();
         match seed % 6 {
             _ if !scope.faults.is_empty() => {}
             1 | 4 => plan.vary_loss("declared-lost", late_return::NAME),
             2 if plan.can_fork() => plan.vary_loss("declared-lost", forked_ring::NAME),
             0 | 5 if plan.linked.is_none() => plan.vary_loss("yesterday", missed_ballot::NAME),
+            3 if plan.linked.is_none() && plan.backup.is_none() => {
+                plan.vary_loss("clock-years", faults::clock_leap::NAME)
+            }
             _ => {}
         }
         plan

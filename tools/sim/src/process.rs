@@ -68,6 +68,10 @@ pub(crate) struct Clock {
     pub(crate) near_millis: i64,
     /// The sum of its jumps by minutes or more, which nodes must notice.
     pub(crate) far_millis: i64,
+    /// How far all wall clocks have jumped ahead together. That makes none of them wrong.
+    pub(crate) leap_millis: u64,
+    /// Whether the node has not seen such a jump, because it did not know the time then, or has restarted since.
+    pub(crate) has_missed_leap: bool,
 }
 
 impl Clock {
@@ -90,7 +94,7 @@ impl Process {
         let set_back = if self.restores > 0 { SET_BACK_MILLIS } else { 0 };
         Now {
             monotonic: Instant::from_nanos(monotonic as u64),
-            wall_millis: wall - set_back,
+            wall_millis: wall + self.clock.leap_millis - set_back,
         }
     }
 

@@ -194,6 +194,11 @@ impl Run<'_> {
 
     fn form(&mut self) -> Stage {
         self.wait_until(FORMS_WITHIN, "the cluster forms", |run| {
+            if run.plan.has_init {
+                // The operator may reach another node with each attempt.
+                let (founders, attempt) = (run.world.founders, run.world.now / (100 * MILLISECOND));
+                run.world.operate(attempt as usize % founders, Request::Init(founders));
+            }
             run.are_ready(run.world.founders)
         })?;
         for node in self.world.founders..self.world.count() {

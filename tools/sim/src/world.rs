@@ -385,6 +385,7 @@ impl World {
             return;
         }
         process.started = now;
+        process.clock.has_missed_leap = process.clock.leap_millis > 0;
         process.starts += 1;
         process.synced = 0;
         process.is_leaving = false;
@@ -578,6 +579,12 @@ impl World {
             let pause = self.rng.random_range(10 * MILLISECOND..2000 * MILLISECOND);
             self.kill(node, Death::Killed);
             return self.queue.push(now + pause, Event::Reopen { node, starts });
+        }
+        if state.is_given_up() {
+            // The process ends, and its operator does what it says.
+            self.kill(node, Death::Killed);
+            self.lose(node, Disk::wipe);
+            return self.start(node);
         }
         if process.is_leaving && !state.works_for_peers() {
             return self.kill(node, Death::Killed);

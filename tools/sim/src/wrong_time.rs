@@ -19,6 +19,11 @@ impl World {
         })
     }
 
+    /// Whether a node cannot know that earlier values have timestamps of another clock.
+    pub(crate) fn is_leap_missed(&self) -> bool {
+        self.processes.iter().any(|process| process.clock.has_missed_leap)
+    }
+
     /// Whether a node serves in a ring in which most clocks were set back by a restore. Fewer such clocks excuse nothing, because a restored
     /// node does not serve alone.
     pub(crate) fn is_time_set_back(&self) -> bool {

@@ -12,7 +12,7 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
 use annulus_causality::{Count, revision_of};
@@ -31,7 +31,7 @@ use super::{buckets, kv, strong, unexpected};
 use crate::{
     activity::Phase,
     body::{RequestBody, no_room},
-    gate::Entered,
+    gate::{Entered, LARGE_ANSWER_BYTES},
     headers::{self, Session},
     idempotency::Keyed,
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},
@@ -192,13 +192,11 @@ impl<S: Service> Batch<S> {
         let (connection, bytes) = (Rc::clone(&self.connection), line.len());
         let (request, late) = operation::parse(&line, connection.server.limits.max_value_bytes)?;
         // A line that finds no room has its turn too, so that its retry gets the same one.
-        let turns = self
-            .turns
-            .as_mut()
-            .filter(|_| !matches!(request.operation, Operation::Get));
+        let is_read = matches!(request.operation, Operation::Get);
+        let turns = self.turns.as_mut().filter(|_| !is_read);
         let mut turn = turns.map(|turns| turns.add(self.started, line, &request));
         let held = connection.server.gate.hold(bytes).ok_or_else(no_room)?;
-        Ok(Slot::Running(Box::pin(async move {
+        let mut running = Box::pin(async move {
             let result = work(&connection, request, late, turn.as_deref_mut()).await;
             drop(held);
             if let Some(turn) = turn {
@@ -206,6 +204,17 @@ impl<S: Service> Batch<S> {
             }
             connection.server.metrics.line(result.as_ref().err());
             result.unwrap_or_else(|problem| refusal(&problem))
+        });
+        if !is_read {
+            return Ok(Slot::Running(running));
+        }
+        // The read begins now, in its order. It ends in a task of its own, so that its value counts as unsent even if nobody polls the batch.
+        if let Poll::Ready(result) = running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return Ok(Slot::Done(result));
+        }
+        let task = tokio::task::spawn_local(running);
+        Ok(Slot::Running(Box::pin(async {
+            task.await.unwrap_or_else(|_| refusal(&unexpected()))
         })))
     }
 
@@ -213,10 +222,13 @@ impl<S: Service> Batch<S> {
     fn take_results(&mut self) -> Option<Bytes> {
         let mut results = BytesMut::new();
         while results.len() < FRAME_BYTES
-            && let Some(Slot::Done(_)) = self.window.front()
+            && let Some(Slot::Done(next)) = self.window.front()
+            && (results.is_empty() || next.len() < LARGE_ANSWER_BYTES)
             && let Some(Slot::Done(result)) = self.window.pop_front()
         {
-            if results.is_empty() && !matches!(self.window.front(), Some(Slot::Done(_))) {
+            // A copy of a large result would no longer count as unsent.
+            let is_last = !matches!(self.window.front(), Some(Slot::Done(_)));
+            if results.is_empty() && (is_last || result.len() >= LARGE_ANSWER_BYTES) {
                 return Some(result);
             }
             results.extend_from_slice(&result);

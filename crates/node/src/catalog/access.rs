@@ -178,7 +178,7 @@ impl Catalog {
     pub(crate) fn refresh_access(&mut self, cluster: &Cluster) {
         let is_current = cluster.topology().is_some()
             && cluster.knows_declarations()
-            && !cluster.is_cut_off()
+            && (!cluster.is_cut_off() || planted(Mutant::TokenTrustedAlone))
             && (self.shown_access().is_current || self.has_compared_access(cluster));
         self.show_access(is_current, cluster.wall_millis());
     }

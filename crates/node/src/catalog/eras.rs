@@ -55,7 +55,14 @@ impl Catalog {
         object.without_expired_in(self.eras_of(bucket), cluster.wall_millis())
     }
 
-    /// The same without a copy. A linked cluster must get a key like this, because it does not know the eras.
+    /// The same, with each expiry as a time of the present clock. This is what clients see.
+    pub(crate) fn as_read<'a>(&self, cluster: &Cluster, bucket: &Bucket, object: &'a Object) -> Cow<'a, Object> {
+        let live = self.without_expired(cluster, bucket, object);
+        live.postponed(|stamp| cluster.jump_since(stamp))
+            .map_or(live, Cow::Owned)
+    }
+
+    /// [`Catalog::without_expired`] without a copy. A linked cluster must get a key like this, because it does not know the eras.
     pub(crate) fn without_expired_owned(&self, cluster: &Cluster, bucket: &Bucket, object: Object) -> Object {
         match self.without_expired(cluster, bucket, &object) {
             Cow::Owned(smaller) => smaller,

@@ -119,6 +119,12 @@ impl Cluster {
         self.formed.is_some() && !has_skipped && !self.is_forked(peer) && !self.yields_to_fork()
     }
 
+    /// Whether a peer was declared lost, or is outside the ring and may not know yet why.
+    pub(crate) fn may_be_lost(&self, peer: NodeId) -> bool {
+        let is_outside = self.topology().is_some_and(|ring| ring.member(peer).is_none());
+        self.is_lost(peer) || (is_outside && self.advertised_epoch(peer) < self.epoch())
+    }
+
     fn advertised_epoch(&self, peer: NodeId) -> u64 {
         self.membership.advertised_by(peer).map_or(0, |theirs| theirs.epoch)
     }

@@ -110,7 +110,7 @@ impl Cluster {
     pub(crate) fn screen_ring(&mut self, records: &mut impl Records, outbox: &mut Outbox, later: &Topology) -> bool {
         let own = self.topology().filter(|own| own.generation() < later.generation());
         let is_kept_out = own.is_some_and(|own| {
-            let has_data = own.member(self.me).is_some() && !records::is_declared_lost(records);
+            let has_data = own.member(self.me).is_some() && !own.is_lost(self.me);
             let has_diverged = later.member(self.me).is_none() && !later.remembers_last_change_of(own);
             has_data && (has_diverged || !later.continues_for(self.me, own.epoch()))
         });

@@ -15,6 +15,7 @@ const TOPOLOGY: &str = "ring";
 const VOTES: &str = "votes";
 const RIVALS: &str = "rivals";
 const DECLARED_LOST: &str = "declared-lost";
+const GIVEN_UP: &str = "given-up";
 const RESTORED: &str = "restored";
 const KEPT_OUT: &str = "kept-out";
 const MEMBERS: &str = "members";
@@ -85,14 +86,15 @@ pub(super) fn put_topology(records: &mut impl Records, topology: &Topology) {
     records.put(TOPOLOGY, &encoded(|out| topology.encode(out)));
 }
 
-/// Records that this node was declared lost while it was away. Its data may include the only copy of a write. So this stays true until its
-/// directory is emptied, even if the node is added to the ring again.
-pub(crate) fn put_declared_lost(records: &mut impl Records) {
-    records.put(DECLARED_LOST, &[1]);
+/// Records that the ring has gone on without this directory.
+pub(crate) fn put_given_up(records: &mut impl Records) {
+    records.put(GIVEN_UP, &[1]);
 }
 
-pub(crate) fn is_declared_lost(records: &impl Records) -> bool {
-    records.is_set(DECLARED_LOST).unwrap_or(false)
+/// Whether this directory must never serve again. Up to format 6, a lost node could be added again with its data, and then `has_place` in the ring.
+pub(crate) fn is_given_up(records: &impl Records, has_place: bool) -> bool {
+    let is_set = |name| records.is_set(name).unwrap_or(false);
+    is_set(GIVEN_UP) || (!has_place && is_set(DECLARED_LOST))
 }
 
 pub(super) fn put_votes(records: &mut impl Records, votes: &Votes) {

@@ -7,7 +7,9 @@
 //! A node sends its peers what its own clock shows, never the corrected time. Otherwise nodes would confirm each other's errors.
 
 mod clocks;
+mod jumps;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use annulus_causality::{Instant, MAX_SKEW, Timestamp};
@@ -45,7 +47,7 @@ impl Cluster {
         if time.is_outdated || own.abs_diff(time.own) > NOTICED_STEP {
             time.own = own;
             let members = self.formed.iter().flat_map(|formed| formed.topology.ring().members());
-            time.judge(self.me, members.map(Member::id));
+            time.judge(now.monotonic, self.me, members.map(Member::id));
             self.warn_of_clock(outbox);
         }
         if let Some(clock) = self.time.replacement()
@@ -53,6 +55,25 @@ impl Cluster {
         {
             self.now.wall_millis = wall_millis(clock, now.monotonic);
         }
+    }
+
+    /// By how many milliseconds the clock has jumped ahead since it gave this timestamp. The version expires that much later.
+    pub(crate) fn jump_since(&self, stamp: Timestamp) -> i64 {
+        if planted(Mutant::JumpEndsValues) {
+            return 0;
+        }
+        self.time.jumps.since(self.now(), stamp.millis)
+    }
+
+    /// What the clock that gave this timestamp would show now.
+    pub(crate) fn wall_millis_of(&self, stamp: Timestamp) -> u64 {
+        self.wall_millis().saturating_sub_signed(self.jump_since(stamp))
+    }
+
+    /// The range of [`Cluster::wall_millis_of`]. It has one member unless the clock has jumped.
+    pub(crate) fn wall_millis_of_any(&self) -> RangeInclusive<u64> {
+        let (least, most) = self.time.jumps.bounds();
+        self.wall_millis().saturating_sub_signed(most)..=self.wall_millis().saturating_sub_signed(least)
     }
 
     /// When this node was paused, if a request that arrives now may have waited since then.

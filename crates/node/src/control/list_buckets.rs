@@ -240,7 +240,7 @@ pub(crate) fn on_list_buckets(control: &mut Control<'_>, from: NodeId, request: 
 fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsPart {
     let cluster = &*control.cluster;
     let wanted = |bucket: &Bucket| control.catalog.buckets().config(bucket).is_none();
-    let wall = cluster.wall_millis();
+    let wall = *cluster.wall_millis_of_any().start();
     let listed = control
         .store
         .replica()

@@ -185,6 +185,7 @@ impl Requests {
 
     /// Sends a reply to the client, peer or task that made the request.
     pub(crate) fn reply(&mut self, cx: &mut Context<'_>, requester: Requester, reply: Reply) {
+        let reply = cx.outbox.read_memory.admit(&reply).and(reply);
         cx.outbox.counters.count_reply(&reply);
         let timeline = cx
             .outbox

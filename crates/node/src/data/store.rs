@@ -52,6 +52,7 @@ use self::stragglers::Stragglers;
 use self::witness::Witness;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::cluster::records::is_given_up;
 use crate::io::Effect;
 use crate::outbox::Outbox;
 use crate::stored::{OpenError, Records, Replica};
@@ -88,6 +89,8 @@ pub(crate) struct Store {
     pub(super) frontiers: Frontiers,
     /// Whether partitions that this node has handed over are still on its disk.
     pub(super) has_leftovers: bool,
+    /// Whether the ring has gone on without this directory.
+    pub(crate) is_given_up: bool,
     /// Whether the replica has hints for this node itself. See [`crate::cluster::epoch`].
     pub(super) has_own_hints: bool,
     /// When to check the hints next; `None` if there are none.
@@ -138,12 +141,17 @@ impl Store {
         }
         witness.end_incarnation(last_incarnation, replica.last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
+        let is_member = cluster
+            .topology()
+            .is_some_and(|ring| ring.member(cluster.me()).is_some());
+        let has_place = is_member && !cluster.is_lost(cluster.me());
         let mut store = Store {
             durable: Durable::default(),
             fetches: Fetches::default(),
             clock: HybridClock::continuing(replica.last_stamp()),
             incarnation_batch: replica.last_batch() + 1,
             failed: None,
+            is_given_up: is_given_up(&replica, has_place),
             engine_damaged: false,
             opened_in: cluster.epoch(),
             confirmation: Confirmation::default(),

@@ -3,7 +3,7 @@
 use annulus_coordinator::{Condition, Failure, Level, Operation, Options, Outcome, Reply};
 use annulus_ring::NodeId;
 
-use crate::testbed::{SECOND, World, on_key, put, sloppy, values, write};
+use crate::testbed::{SECOND, World, address, on_key, put, sloppy, values, write};
 
 fn read(world: &mut World, node: NodeId) -> Vec<String> {
     values(&world.get(node, "k", Options::default()).unwrap())
@@ -92,6 +92,34 @@ fn a_write_replaces_what_its_coordinator_has_missed() {
             assert_eq!(read(&mut world, owner), ["second"]);
         }
     }
+}
+
+#[test]
+fn a_write_replaces_a_missed_value_that_an_unfinished_delete_hides() {
+    let mut world = World::formed(3);
+    let owners = with_coordinator_behind(&mut world, |world, node| {
+        world.put(node, "k", "first", None, Options::default()).unwrap();
+        let third = world.preference("k").0[2];
+        assert_eq!(
+            world
+                .node(third)
+                .replica()
+                .read(&address("k"))
+                .unwrap()
+                .versions()
+                .len(),
+            1
+        );
+        world.watch.deaf.extend([(third, "Forward"), (third, "Write")]);
+        assert_eq!(
+            world.delete(node, "k", Options::default()).unwrap_err().outcome(),
+            Outcome::Unknown
+        );
+    });
+    world.watch.deaf = vec![(owners[2], "Write")];
+    world.put(owners[0], "k", "second", None, Options::default()).unwrap();
+    world.kill(owners[1]);
+    assert_eq!(read(&mut world, owners[2]), ["second"]);
 }
 
 #[test]

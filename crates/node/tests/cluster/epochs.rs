@@ -48,7 +48,7 @@ fn a_node_that_restarts_alone_keeps_writes_as_hints() {
 }
 
 #[test]
-fn writes_that_a_removed_node_accepts_alone_reach_the_present_owners() {
+fn a_directory_from_before_the_removal_of_its_node_is_given_up() {
     let mut world = World::formed(4);
     let (owners, _) = world.preference("k");
     let node = owners[0];
@@ -60,18 +60,16 @@ fn writes_that_a_removed_node_accepts_alone_reach_the_present_owners() {
     let others = others(&world, &[node]);
     start_alone(&mut world, node, disk, &others);
     world.advance(3 * SECOND);
-    world.put(node, "k", "alone", None, from_one()).unwrap();
-
     world.heal();
     world.advance(10 * SECOND);
     for other in others {
         assert_eq!(
             values(&world.get(other, "k", strict()).unwrap()),
-            ["alone"],
+            ["before"],
             "at {other}"
         );
     }
-    assert_eq!(world.node(node).usage().hints, 0);
+    assert!(world.node(node).is_given_up());
 }
 
 #[test]

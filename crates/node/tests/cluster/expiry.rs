@@ -3,12 +3,12 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{BucketSpec, Level, Options, Request};
+use annulus_causality::{Change, ConflictPolicy};
+use annulus_coordinator::{BucketSpec, Level, Operation, Options, Request};
 use annulus_ring::{Bucket, NodeId};
 use annulus_storage::engine::{Engine, Space};
 
-use crate::testbed::{MINUTE, World, YEAR_MILLIS, id};
+use crate::testbed::{MINUTE, SECOND, World, YEAR_MILLIS, id, on_key, values};
 
 /// A cluster with a bucket whose values expire after `ttl`.
 fn with_ttl(nodes: usize, ttl: Duration, conflicts: ConflictPolicy) -> World {
@@ -242,4 +242,76 @@ fn a_value_expires_exactly_when_its_client_says() {
         let found = world.get(node, &format!("{number}"), Options::default()).unwrap();
         assert_eq!(found.versions[0].expires, Some(expires));
     }
+}
+
+fn set_all_clocks(world: &mut World, ahead: i64) {
+    world.ahead = world.nodes().into_iter().map(|node| (node, ahead)).collect();
+    world.advance(5 * SECOND);
+}
+
+#[test]
+fn values_last_their_ttl_when_all_clocks_jump() {
+    for (nodes, jump) in [
+        (1, YEAR_MILLIS),
+        (1, -YEAR_MILLIS),
+        (3, 40_000),
+        (3, 3_600_000),
+        (3, -3_600_000),
+    ] {
+        let mut world = with_ttl(nodes, 5 * MINUTE, ConflictPolicy::Siblings);
+        let mut check = |pause: Duration, written: Option<&str>, expected: &[&str]| {
+            world.advance(pause);
+            if let Some(key) = written {
+                set_all_clocks(&mut world, if key == "new" { jump } else { 0 });
+                world.put(id("n1"), key, "v", None, Options::default()).unwrap();
+            }
+            for node in world.nodes() {
+                let mut read = vec!["new", "old"];
+                read.retain(|key| !world.get(node, key, Options::default()).unwrap().versions.is_empty());
+                let listed = world.list(node, "", 10).unwrap().keys;
+                assert_eq!(
+                    (&read[..], listed.len()),
+                    (expected, expected.len()),
+                    "{nodes} nodes, {jump} ms"
+                );
+            }
+            records(&world, id("n1"))[0]
+        };
+        check(SECOND, Some("old"), &["old"]);
+        check(2 * MINUTE, Some("new"), &["new", "old"]);
+        check(170 * SECOND, None, &["new", "old"]);
+        check(10 * SECOND, None, &["new"]);
+        assert_eq!(check(115 * SECOND, None, &["new"]), 1);
+        check(10 * SECOND, None, &[]);
+        assert_eq!(check(2 * MINUTE, None, &[]), 0);
+    }
+}
+
+#[test]
+fn a_counter_keeps_its_window_when_all_clocks_jump() {
+    let mut world = with_ttl(3, MINUTE, ConflictPolicy::Counter);
+    for ahead in [0, YEAR_MILLIS, YEAR_MILLIS, 0] {
+        set_all_clocks(&mut world, ahead);
+        let increment = Operation::Change {
+            change: Change::Increment(1.try_into().unwrap()),
+            token: None,
+        };
+        world
+            .ask(id("n1"), on_key("b", "k", increment, Options::default()))
+            .unwrap();
+    }
+    for (pause, expected) in [(40, &["4"][..]), (10, &[])] {
+        world.advance(pause * SECOND);
+        assert_eq!(values(&world.get(id("n2"), "k", Options::default()).unwrap()), expected);
+    }
+}
+
+#[test]
+fn a_slow_clock_shortens_no_ttl() {
+    let mut world = with_ttl(3, 15 * SECOND, ConflictPolicy::Siblings);
+    world.ahead.insert(id("n1"), -20_000);
+    world.advance(3 * SECOND);
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
+    world.advance(14 * SECOND);
+    assert_eq!(values(&world.get(id("n2"), "k", Options::default()).unwrap()), ["v"]);
 }

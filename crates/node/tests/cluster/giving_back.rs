@@ -156,6 +156,7 @@ fn a_replaced_node_that_has_returned_stays_if_its_successor_is_lost() {
     world.start(id("n2"));
     world.start(id("n3"));
     world.advance(20 * SECOND);
+    world.empty_given_up(id("n3"));
     assert!(cancel(&mut world).unwrap().contains(&"n4".to_owned()));
     begin(&mut world, &lose("n4")).unwrap();
     world.advance(MINUTE);

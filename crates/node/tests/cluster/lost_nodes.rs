@@ -8,10 +8,11 @@ use annulus_node::Settings;
 use annulus_protocol::{BallotStep, Message};
 use annulus_ring::Stage;
 
+use crate::recovery::{copy, put_back};
 use crate::ring_changes::{
     KEYS, add, await_state, begin, cancel, change, join, latest, names, only_from, read_all, remove, write_all,
 };
-use crate::testbed::{MINUTE, SECOND, World, id, put, sloppy, strict, values};
+use crate::testbed::{MINUTE, SECOND, World, id, put, sloppy, strict};
 
 #[test]
 fn a_cluster_recovers_after_losing_most_of_its_voters() {
@@ -126,7 +127,7 @@ fn a_change_goes_on_without_a_leaving_member_that_is_declared_lost() {
     write_all(&mut world, id("n1"), "after");
     world.start(id("n2"));
     world.advance(10 * SECOND);
-    read_all(&mut world, "after");
+    world.empty_given_up(id("n2"));
     change(&mut world, &add(&["n2"]));
     read_all(&mut world, "after");
 }
@@ -197,7 +198,7 @@ fn a_lost_node_that_returns_during_the_change_takes_no_requests() {
 }
 
 #[test]
-fn a_lost_node_that_is_added_again_brings_back_its_last_writes() {
+fn the_directory_of_a_lost_node_never_serves_again() {
     let mut world = World::formed(4);
     write_all(&mut world, id("n1"), "v");
     for other in ["n1", "n3", "n4"] {
@@ -218,19 +219,25 @@ fn a_lost_node_that_is_added_again_brings_back_its_last_writes() {
     world.advance(20 * SECOND);
     change(&mut world, &lose(&["n2"]));
     read_all(&mut world, "v");
+    let old = copy(&world, id("n2"));
+    let check_refusal = |world: &mut World| {
+        for _ in 0..2 {
+            world.start(id("n2"));
+            world.advance(10 * SECOND);
+            assert!(world.node(id("n2")).is_given_up() && !world.ready(id("n2")));
+            world.kill(id("n2"));
+        }
+        read_all(world, "v");
+    };
+    check_refusal(&mut world);
+    world.wipe(id("n2"));
     world.start(id("n2"));
     world.advance(MINUTE);
     change(&mut world, &add(&["n2"]));
-    let mut returned = 0;
-    for key in (0..KEYS).map(|key| format!("k{key}")) {
-        let found = values(&world.get(id("n1"), &key, strict()).unwrap());
-        assert!(!found.is_empty(), "{key} is gone");
-        if written.contains(&key) && world.preference(&key).0.contains(&id("n2")) {
-            assert!(found.contains(&"alone".to_owned()), "{key}: {found:?}");
-            returned += 1;
-        }
-    }
-    assert!(returned > 0);
+    read_all(&mut world, "v");
+    world.kill(id("n2"));
+    put_back(&world, id("n2"), old);
+    check_refusal(&mut world);
 }
 
 /// Asks n2 to give up n4, which is down, and stops n3 between its promise and its acceptance. The client learns that there was no decision.
@@ -367,6 +374,8 @@ fn cancelling_the_removal_of_lost_nodes_loses_no_write() {
     let id_of_change = latest(&mut world).id;
     world.ask(id("n1"), Request::CancelRingChange(id_of_change)).unwrap();
     lost.iter().for_each(|node| world.start(id(node)));
+    world.advance(10 * SECOND);
+    lost.iter().for_each(|node| world.empty_given_up(id(node)));
     world.advance(MINUTE);
     read_all(&mut world, "v");
 }
@@ -525,8 +534,7 @@ fn lost_nodes_that_start_together_acknowledge_no_write_as_the_old_cluster() {
     assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
     world.resume(id("n3"));
     world.advance(10 * SECOND);
-    world.put(id("n1"), "k", "v", None, strict()).unwrap();
-    assert_eq!(only_from(id("n3"), &mut world, "k"), ["v"]);
+    assert!(lost.iter().all(|node| world.node(*node).is_given_up()));
 }
 
 /// A node that was added must not wait for a dead one before it votes.

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use annulus_api as api;
 use annulus_coordinator::{
-    Answer, BucketSpec, BucketView, Failure, Found, Level, ListRequest, Mode, Operation, Options, Request, Written,
+    Answer, BucketSpec, BucketView, Condition, Failure, Found, Level, ListRequest, Mode, Operation, Options, Request,
+    Written,
 };
 use annulus_node::Input;
 use annulus_ring::{Bucket, Key, Regions, Stage};
@@ -225,6 +226,31 @@ fn if_the_near_copies_lack_a_quorum_another_region_serves() {
     assert_eq!(written.region.as_deref(), Some("eu"));
     assert!(read(&mut world, "n2", "eve", strict()).is_err());
     assert!(store(&mut world, "n2", "eve", "plum", strict()).is_err());
+}
+
+#[test]
+fn conditions_and_touches_count_all_regions_whatever_the_level() {
+    let mut world = with_carts();
+    let create = |value| write(Some(value), None, Some(Condition::Absent));
+    let mut race = |operations: [Operation; 2]| {
+        world.is_stepwise = true;
+        let asked = [EU[0], US[0]].into_iter().zip(operations);
+        let clients = Vec::from_iter(
+            asked.map(|(node, operation)| world.send(id(node), on_key("carts", "eve", operation, Options::default()))),
+        );
+        world.is_stepwise = false;
+        world.settle();
+        world.advance(10 * SECOND);
+        let winners = clients
+            .into_iter()
+            .filter(|client| world.reply(*client).unwrap().is_ok())
+            .count();
+        (winners, read(&mut world, EU[0], "eve", level(Level::All)).unwrap())
+    };
+    assert!(race([create("eu"), create("us")]).0 <= 1);
+    let etag = race([write(Some("v"), None, None), Operation::Get]).1.etag;
+    let touch = write(Some("v"), None, Some(Condition::Touched(etag)));
+    assert_eq!(values(&race([write(None, None, None), touch]).1), [""; 0]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Nodes that are started with `--restored`.
 
+use annulus_api as api;
 use annulus_coordinator::{Options, Request};
 use annulus_protocol::Message;
 use annulus_ring::{Address, NodeId, Placement};
@@ -9,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::lost_nodes::{lose, recover};
 use crate::recovery::{copy, from_one, put_back};
-use crate::ring_changes::{add, begin, change, join};
+use crate::ring_changes::{add, begin, change, join, remove};
 use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, sloppy, strict, values};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "k2"];
@@ -317,12 +318,16 @@ fn a_node_that_was_kept_out_remembers_it_and_gives_its_ring_to_nobody() {
     assert_eq!(values(&world.get(emptied, "k", strict()).unwrap()), ["new"]);
 }
 
-/// A ring of four has lost n4, and then begun a new generation. n4 is still down.
-fn restored_after_a_loss() -> World {
+/// n4 has left a ring of four by this change, and the ring has then begun a new generation. n4 is down.
+fn restored_without_n4(leaving: &api::RingChange) -> World {
     let mut world = World::formed(4);
-    world.kill(id("n4"));
+    if !leaving.lost.is_empty() {
+        world.kill(id("n4"));
+        world.advance(20 * SECOND);
+    }
+    change(&mut world, leaving);
     world.advance(20 * SECOND);
-    change(&mut world, &lose(&["n4"]));
+    world.kill(id("n4"));
     put_back_after(&mut world, &[id("n1")], |_| {});
     start_restored(&mut world, &[id("n1")]);
     ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
@@ -332,31 +337,32 @@ fn restored_after_a_loss() -> World {
 }
 
 #[test]
-fn a_node_that_was_lost_before_the_restore_is_not_kept_out() {
-    let (mut world, lost) = (restored_after_a_loss(), id("n4"));
+fn a_node_that_was_lost_before_the_restore_learns_of_its_loss() {
+    let (mut world, lost) = (restored_without_n4(&lose(&["n4"])), id("n4"));
     world.start(lost);
     world.advance(10 * SECOND);
+    world.empty_given_up(lost);
     change(&mut world, &add(&["n4"]));
     assert!(world.ready(lost));
 }
 
 #[test]
-fn all_members_listen_to_a_lost_node_as_soon_as_it_has_the_new_generation() {
-    let (mut world, lost) = (restored_after_a_loss(), id("n4"));
+fn all_members_listen_to_a_former_member_as_soon_as_it_has_the_new_generation() {
+    let (mut world, former) = (restored_without_n4(&remove(&["n4"])), id("n4"));
     let members = ["n1", "n2", "n3"].map(id);
     let keep_it_out = |world: &mut World| {
         let views = members.map(|member| format!("{:?}", world.look(member, Request::Cluster)));
         views.map(|view| view.contains("kept out"))
     };
     // All of them hear its old epoch, and it gets the ring only between two rounds of gossip.
-    world.watch.deaf = vec![(lost, "Topology")];
+    world.watch.deaf = vec![(former, "Topology")];
     // The last one has not called back yet.
-    world.cut_connection((members[2], lost));
-    world.start(lost);
+    world.cut_connection((members[2], former));
+    world.start(former);
     world.advance(SECOND * 3 / 5);
     assert_eq!(keep_it_out(&mut world), [true; 3]);
     let mut ring = Vec::new();
     world.node(members[0]).topology().unwrap().encode(&mut ring);
-    world.inject(members[0], lost, Message::Topology(ring.into()));
+    world.inject(members[0], former, Message::Topology(ring.into()));
     assert_eq!(keep_it_out(&mut world), [false; 3]);
 }

@@ -71,7 +71,7 @@ pub(crate) fn write_all(world: &mut World, node: NodeId, value: &str) {
 
 pub(crate) fn read_all(world: &mut World, value: &str) {
     for node in world.nodes() {
-        if !world.is_running(node) {
+        if !world.is_running(node) || world.node(node).is_given_up() {
             continue;
         }
         for key in 0..KEYS {

@@ -8,6 +8,8 @@
 mod catch_up_slices;
 #[path = "../../src/data/replication/catch_up/wants.rs"]
 mod catch_up_wants;
+#[path = "../../src/cluster/time/clocks.rs"]
+mod clocks;
 #[path = "../../src/data/strong/closed/remains.rs"]
 mod closed_remains;
 #[path = "../../src/control/inspect/copies/joined.rs"]
@@ -20,6 +22,8 @@ mod durable_batches;
 mod heard_count;
 #[path = "../../src/control/inspect/history.rs"]
 mod inspect_history;
+#[path = "../../src/cluster/time/jumps.rs"]
+mod jumps;
 #[path = "../../src/catalog/origins/names.rs"]
 mod origins_names;
 #[path = "../../src/outbox/recorder/ring.rs"]
@@ -38,8 +42,6 @@ mod scrub_rate;
 mod strong_election;
 #[path = "../../src/data/strong/lifetime.rs"]
 mod strong_lifetime;
-#[path = "../../src/cluster/time/clocks.rs"]
-mod time_clocks;
 #[path = "../../src/data/request/traffic/counts.rs"]
 mod traffic_counts;
 #[path = "../../src/data/store/witness/reports.rs"]

@@ -74,7 +74,7 @@ fn check_owners_have(world: &mut World, owners: &[NodeId], expected: &[&str]) {
 }
 
 #[test]
-fn the_hint_of_a_lost_node_leaves_the_replaced_value() {
+fn the_hints_of_a_lost_node_stay_in_its_directory() {
     let (mut world, nodes) = with_void_write_in_hints();
     let keeper = nodes[3];
     let name = ["n1", "n2", "n3", "n4", "n5"]
@@ -84,8 +84,8 @@ fn the_hint_of_a_lost_node_leaves_the_replaced_value() {
     world.advance(MINUTE);
     world.start(keeper);
     let (owners, _) = world.preference("k");
-    check_owners_have(&mut world, &owners, &["old", "sibling"]);
-    assert_eq!(world.metric(keeper, "hints_waiting"), 0);
+    check_owners_have(&mut world, &owners, &["old"]);
+    assert!(world.node(keeper).is_given_up() && world.metric(keeper, "hints_waiting") > 0);
 }
 
 #[test]

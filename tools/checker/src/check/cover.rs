@@ -72,7 +72,7 @@ pub(super) fn by_context<'a>(key: &KeyHistory<'a>) -> Vec<Covers<'a>> {
 /// - If it asked others, the write must have begun later than the value was acknowledged, by more than clocks may differ. The reason
 ///   is that a delete leaves values with a later timestamp after a failover. An owner that has the value gives the delete a later
 ///   timestamp, but another node may not.
-/// - If a majority has said what the write had missed, clocks do not matter. But an owner cannot name a value that a delete has removed there.
+/// - If a majority has said what the write had missed, clocks do not matter.
 pub(super) fn by_coordinator<'a>(key: &KeyHistory<'a>) -> Vec<Covers<'a>> {
     let mut covers = vec![Covers::default(); key.writes.len()];
     let asked: BTreeSet<Asked<'a>> = key.writes.iter().map(Asked::by).collect();
@@ -170,25 +170,8 @@ fn by_informed_coordinator<'a>(key: &KeyHistory<'a>, asked: Asked<'a>, covers: &
         while let Some((_, cover)) = writes.pop_if(|&mut (start, _)| start > at_us) {
             later.add(cover);
         }
-        let until_us = match asked {
-            Asked::Witnesses(..) if !later.0.is_empty() => first_delete_of(key, &key.writes[value]),
-            _ => u64::MAX,
-        };
-        let in_time = later.0.iter().filter(|cover| cover.write.at_us < until_us);
-        in_time.for_each(|cover| covers[value].add(*cover));
+        later.0.iter().for_each(|cover| covers[value].add(*cover));
     }
-}
-
-/// From when a delete may have removed a value at some owner.
-fn first_delete_of(key: &KeyHistory<'_>, value: &Write<'_>) -> u64 {
-    let may_remove =
-        |write: &&Write<'_>| !write.is_put && write.may_be_done() && write.begins_by_us() >= value.start_us();
-    key.writes
-        .iter()
-        .filter(may_remove)
-        .map(Write::start_us)
-        .min()
-        .unwrap_or(u64::MAX)
 }
 
 fn places<'k, 'a>(key: &'k KeyHistory<'a>) -> impl Iterator<Item = (usize, &'k Write<'a>)> {

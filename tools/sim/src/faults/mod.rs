@@ -7,6 +7,7 @@ mod bit_rot;
 mod blackout;
 mod bridge;
 mod clock_jump;
+pub(crate) mod clock_leap;
 mod clock_years;
 mod clog;
 mod conflicts;
@@ -135,13 +136,14 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 62] = [
+pub(crate) const ALL: [&dyn Fault; 63] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
     &blackout::Blackout,
     &bridge::BRIDGE,
     &clock_jump::ClockJump,
+    &clock_leap::ClockLeap,
     &clock_years::ClockYears,
     &clog::Clog,
     &conflicts::Conflicts,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use annulus_coordinator::{Access, AccessRequest, Reply, Request, Serial, TokenHash};
 
+use crate::queue::{Nanos, SECOND};
 use crate::world::World;
 
 pub(crate) const PROMISE: &str = "what was revoked stays revoked";
@@ -40,6 +41,8 @@ struct Seen {
     starts: u32,
     access: Arc<Access>,
     ended: BTreeSet<Credential>,
+    /// Since when it has accepted tokens although it reaches no other member.
+    trusts_alone_since: Option<Nanos>,
 }
 
 impl Revocations {
@@ -67,12 +70,11 @@ pub(crate) fn administer(world: &mut World, node: usize, request: AccessRequest)
     world.watch.revocations.asked.extend(ends.map(|ends| (client, ends)));
 }
 
-/// After each turn of a node: it must not accept again what it has refused since it started.
+/// After each turn of a node: it must not accept again what it has refused since it started, nor any token while it is cut off.
 pub(crate) fn check_turn(world: &mut World, node: usize) {
     let (process, seen) = (&world.processes[node], &mut world.watch.revocations.seen);
-    let Some(access) = process.node.as_ref().map(|node| node.access()) else {
-        return;
-    };
+    let Some(state) = &process.node else { return };
+    let access = state.access();
     if seen.is_empty() && access.accounts.is_empty() && access.revoked.is_empty() {
         return;
     }
@@ -82,6 +84,22 @@ pub(crate) fn check_turn(world: &mut World, node: usize) {
             starts: process.starts,
             ..Seen::default()
         };
+    }
+    let members = state.topology().map_or(&[][..], |topology| topology.ring().members());
+    let is_alone = members.len() > 1
+        && members
+            .iter()
+            .all(|member| member.id() == process.id || !state.reaches(member.id()));
+    let since = seen
+        .trusts_alone_since
+        .filter(|_| process.paused == 0)
+        .unwrap_or(world.now);
+    seen.trusts_alone_since = (is_alone && access.is_current).then_some(since);
+    if seen
+        .trusts_alone_since
+        .is_some_and(|since| since + 2 * SECOND < world.now)
+    {
+        return world.violated(PROMISE, format!("n{} is cut off, and accepts tokens", node + 1));
     }
     if Arc::ptr_eq(&seen.access, access) {
         return;

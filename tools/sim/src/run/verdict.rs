@@ -190,7 +190,11 @@ impl Run<'_> {
 
     /// The largest difference between any two wall clocks that nodes have used.
     fn skew_us(&self) -> u64 {
-        let alone = if self.alone_with_wrong_clock { u64::MAX } else { 0 };
+        let alone = if self.alone_with_wrong_clock || self.world.is_leap_missed() {
+            u64::MAX
+        } else {
+            0
+        };
         self.plan.skew_us().max(alone)
     }
 }

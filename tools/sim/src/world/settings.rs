@@ -14,7 +14,7 @@ pub(super) fn of_node(plan: &Plan, index: usize, partitions: Partitions) -> Sett
     let name = NodeName::parse(&format!("n{number}")).expect("a valid name");
     let mut settings = Settings::new(name, format!("n{number}:8"), format!("n{number}:7"));
     settings.join.clone_from(&join);
-    settings.bootstrap_expect = (index < plan.nodes).then_some(plan.nodes);
+    settings.bootstrap_expect = (index < plan.nodes && !plan.has_init).then_some(plan.nodes);
     settings.partitions = partitions;
     settings.replicas = plan.replicas;
     if let Some(regions) = &plan.regions {

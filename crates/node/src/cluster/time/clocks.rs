@@ -6,6 +6,7 @@ use annulus_causality::{Instant, MAX_SKEW};
 use annulus_ring::NodeId;
 use annulus_sorting::Order as _;
 
+use super::jumps::Jumps;
 use crate::settings::Now;
 
 /// Clocks agree when they are within this many milliseconds of each other. Two majorities share a member, so the times that two
@@ -30,6 +31,7 @@ pub(crate) struct ClusterTime {
     verdict: Verdict,
     /// The clock on which a majority last agreed. `None` if none has since this node started.
     agreed: Option<i64>,
+    pub(super) jumps: Jumps,
     /// Whether a peer's clock is new or has moved since the last verdict, or the members have changed.
     pub(super) is_outdated: bool,
     pub(super) last_step: Instant,
@@ -59,6 +61,7 @@ impl ClusterTime {
             wall_millis: now.wall_millis,
             verdict: Verdict::Unknown,
             agreed: None,
+            jumps: Jumps::default(),
             is_outdated: true,
             last_step: now.monotonic,
             reads_until: Instant::ZERO,
@@ -123,7 +126,7 @@ impl ClusterTime {
         }
     }
 
-    pub(super) fn judge(&mut self, me: NodeId, members: impl Iterator<Item = NodeId>) {
+    pub(super) fn judge(&mut self, now: Instant, me: NodeId, members: impl Iterator<Item = NodeId>) {
         let mut count = 0;
         let clocks = members.inspect(|_| count += 1).filter_map(|member| {
             if member == me {
@@ -146,8 +149,12 @@ impl ClusterTime {
             Some(majority) => Verdict::Wrong { majority },
             None => Verdict::Unknown,
         };
+        let used = self.replacement().unwrap_or(self.own);
         if self.is_known() {
-            self.agreed = Some(self.replacement().unwrap_or(self.own));
+            self.agreed = Some(used);
+        }
+        if self.agreed.is_some() {
+            self.jumps.follow(now, used);
         }
         self.is_outdated = false;
     }
@@ -183,12 +190,13 @@ mod tests {
                 wall_millis: 0,
                 verdict: Verdict::Unknown,
                 agreed: None,
+                jumps: Jumps::default(),
                 is_outdated: true,
                 last_step: Instant::ZERO,
                 reads_until: Instant::ZERO,
                 pause: None,
             };
-            time.judge(NodeId(9), (1..=3).map(NodeId));
+            time.judge(Instant::ZERO, NodeId(9), (1..=3).map(NodeId));
             assert_eq!(time.verdict, expected, "{own} ms ahead");
         }
     }

@@ -11,7 +11,7 @@ use annulus_protocol::{Finding, KeyFinding, Refusal, VersionOutline};
 use annulus_ring::{Address, Group, NodeId};
 use annulus_sorting::{Gather as _, Order as _};
 
-use self::joined::{Joined, is_expired};
+use self::joined::Joined;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -42,8 +42,7 @@ pub(super) fn explanation(
     let placement = address.partition.placement;
     let group = placement.is_strong().then(|| Group::at(placement, address.position));
     // A key of a strong bucket expires only when its leader deletes it.
-    let expired_until = if group.is_some() { 0 } else { cluster.wall_millis() };
-    let visible = joined.visible(expired_until, policy);
+    let visible = joined.visible(|version| group.is_none() && is_expired(cluster, version), policy);
     let mut explanation = Explanation {
         partition: address.partition.index,
         conflicts: policy,
@@ -97,6 +96,12 @@ fn owner_copy(cluster: &Cluster, owner: NodeId, finding: Option<&KeyFinding>, jo
     }
 }
 
+fn is_expired(cluster: &Cluster, version: &VersionOutline) -> bool {
+    version
+        .expires
+        .is_some_and(|expires| expires <= cluster.wall_millis_of(version.modified))
+}
+
 fn version_view(cluster: &Cluster, version: &VersionOutline, joined: &Joined<'_>) -> VersionView {
     let Dot { actor, counter } = version.dot;
     let node = cluster.name_of(NodeId(actor.node));
@@ -108,7 +113,7 @@ fn version_view(cluster: &Cluster, version: &VersionOutline, joined: &Joined<'_>
         written_by: version.born_as.map_or(node, |_| "a linked cluster".to_owned()),
         state: if !joined.live.contains_key(&version.dot) {
             VersionState::Replaced
-        } else if is_expired(version, cluster.wall_millis()) {
+        } else if is_expired(cluster, version) {
             VersionState::Expired
         } else {
             VersionState::Live

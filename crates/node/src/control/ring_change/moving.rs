@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
-use annulus_coordinator::Failure;
+use annulus_coordinator::{Failure, Level};
 use annulus_ring::{Bucket, Layout, MAX_SPLITS, Placement, Regions, Ring, Shape, Topology};
 
 use crate::catalog::Catalog;
 use crate::control::Control;
+use crate::control::bucket_config::has_several_regions;
 use crate::control::bucket_config::shape_anywhere;
 use crate::control::ring_change::placing::{check_regions, invalid};
 use crate::control::ring_change::plan::{describe_moves, moves, with_absent};
@@ -86,8 +87,15 @@ fn move_to_regions(
     copies: &BTreeMap<String, u8>,
 ) -> Result<Move, Failure> {
     let bucket = Bucket::parse(name).map_err(|error| invalid(error.to_string()))?;
-    let placement = control.catalog.bucket_config(control.cluster, &bucket).placement;
-    let present = ring.regions_of(placement);
+    let config = control.catalog.bucket_config(control.cluster, &bucket);
+    let (placement, present) = (config.placement, ring.regions_of(config.placement));
+    // In one region, this level is a majority of all copies. In several, it is less, and only the user may choose that.
+    let is_local = !placement.is_strong() && config.w == Level::LocalQuorum;
+    if is_local && copies.len() > 1 && !has_several_regions(present) {
+        return Err(invalid(format!(
+            "bucket {name} would get w=local_quorum across regions; declare it with `regions` and the `w` that you want"
+        )));
+    }
     let home = present
         .and_then(Regions::home)
         .filter(|home| copies.contains_key(*home));

@@ -77,7 +77,7 @@ pub(super) fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u
                 .list_with_hidden(&pull.bucket, placement, &pull.prefix, start, limit)
         }
         Values::Included | Values::LeftOut => {
-            let now = cluster.wall_millis();
+            let now = *cluster.wall_millis_of_any().start();
             store
                 .replica
                 .list(&pull.bucket, placement, &pull.prefix, start, limit, now)

@@ -284,7 +284,7 @@ pub(super) fn state_event(
         strong::shown(object, policy)
     } else {
         catalog
-            .without_expired(cluster, &address.bucket, object)
+            .as_read(cluster, &address.bucket, object)
             .shown(cluster.wall_millis(), policy)
     };
     if versions.is_empty() {

@@ -32,7 +32,7 @@ use annulus_ring::{NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 use annulus_storage::clock_hash;
 
-use crate::cluster::{Cluster, records};
+use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::request::Requests;
 use crate::data::store::Store;
@@ -142,8 +142,8 @@ impl Closing {
         if self.is_up_to_date(cluster) || cluster.now() < self.not_before || cx.store.readiness(cluster).is_err() {
             return;
         }
-        // New owners may not have all dots yet, and old ones leave. If this node was declared lost, nobody may have its last writes.
-        if cluster.is_ring_changing() || is_left_out(cluster, cx.store) {
+        // New owners may not have all dots yet, and old ones leave.
+        if cluster.is_ring_changing() {
             return self.stop();
         }
         let Some(asked) = nodes_to_ask(cluster) else {
@@ -366,14 +366,6 @@ fn nodes_to_ask(cluster: &Cluster) -> Option<BTreeSet<NodeId>> {
     nodes.insert(cluster.me());
     nodes.extend(cluster.reachable_nodes());
     Some(nodes)
-}
-
-/// Whether this node was declared lost, and has not been added again.
-fn is_left_out(cluster: &Cluster, store: &Store) -> bool {
-    let is_member = cluster
-        .topology()
-        .is_some_and(|topology| topology.member(cluster.me()).is_some());
-    !is_member && records::is_declared_lost(&store.replica)
 }
 
 fn count_step(cluster: &Cluster) -> ClosingStep {

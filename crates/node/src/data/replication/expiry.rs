@@ -87,8 +87,7 @@ impl Expiry {
     /// Returns whether the pass is over.
     fn expiry_round(&mut self, cx: &mut Context<'_>) -> bool {
         let cluster = cx.cluster;
-        let now = cluster.clocks();
-        let until = now.wall_millis.saturating_sub(margin(cluster));
+        let until = cluster.wall_millis_of_any().end().saturating_sub(margin(cluster));
         let found = match cx.store.replica.expiring(self.last.as_ref(), until, MAX_LOOKS) {
             Ok(found) => found,
             Err(error) => {
@@ -120,11 +119,11 @@ impl Expiry {
             }
             let who = all_owners(cluster, cx.store, &expiring.address);
             let earliest = earliest_clock(cluster, &who).filter(|_| is_first(&who));
-            if let Some(at) = earliest.map(|earliest| earliest.saturating_sub(margin(cluster)))
-                && at >= expiring.expires
+            if let Some(lag) = earliest.map(|earliest| cluster.wall_millis() - earliest)
+                && until.saturating_sub(lag) >= expiring.expires
             {
                 deletes += 1;
-                bytes += delete_expired(cx, &expiring, at, &who);
+                bytes += delete_expired(cx, &expiring, lag + margin(cluster), &who);
             }
             self.last = Some(expiring);
         }
@@ -152,8 +151,8 @@ fn margin(cluster: &Cluster) -> u64 {
     u64::try_from(cluster.settings().expiry_margin.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Deletes the versions that had expired at wall-clock time `at`. Returns how many bytes were read.
-fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, at: u64, who: &RequestNodes) -> usize {
+/// Deletes the versions that expired at least `ago` milliseconds ago. Returns how many bytes were read.
+fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &RequestNodes) -> usize {
     let cluster = cx.cluster;
     let address = &expiring.address;
     let known = match cx.store.replica.read(address) {
@@ -165,6 +164,9 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, at: u64, who: &Requ
         }
     };
     let bytes = known.value_bytes();
+    let expiring_versions = known.versions().iter().filter(|(_, version)| version.expires.is_some());
+    let clocks = expiring_versions.map(|(_, version)| cluster.wall_millis_of(version.modified));
+    let at = clocks.min().unwrap_or(cluster.wall_millis()).saturating_sub(ago);
     let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
     let at = match cx.catalog.links().time_of_sources(&address.bucket) {
         Some(theirs) if is_foreign => at.min(theirs.saturating_sub(margin(cluster))),

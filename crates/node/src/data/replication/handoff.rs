@@ -103,7 +103,7 @@ impl Handoff {
         }
         cx.store.hints_due = None;
         cx.store.drop_damaged_hints(cluster, cx.outbox);
-        if !cluster.is_epoch_confirmed() {
+        if !cluster.is_epoch_confirmed() || cx.store.is_given_up {
             return cx.store.schedule_handoff(cluster);
         }
         take_own_hints(cx);
@@ -421,7 +421,7 @@ fn new_recipients(cluster: &Cluster, partition: PartitionId, instead_of: NodeId)
 /// A peer offers hints for this node. This node asks for those that would change anything here, and confirms the others.
 pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<HintOffer>) {
     let cluster = cx.cluster;
-    if cx.store.check_disk_space(cluster, Stores::Values).is_err() {
+    if cx.store.check_disk_space(cluster, Stores::Values).is_err() || cluster.may_be_lost(from) {
         return;
     }
     let mut sequences = Vec::new();
@@ -461,17 +461,12 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
         .check_disk_space(cluster, Stores::in_delta(&delta.object))
         .is_err()
         || !cluster.takes_hints(cluster.me(), address.partition)
+        || cluster.may_be_lost(from)
     {
         return;
     }
     observe_stamps(cx, delta);
-    // A node outside the ring may not know yet that it was declared lost.
-    let is_outside = cluster.topology().is_some_and(|ring| ring.member(from).is_none());
-    let sender = if is_outdated || is_outside {
-        Sender::Outdated
-    } else {
-        Sender::Current
-    };
+    let sender = if is_outdated { Sender::Outdated } else { Sender::Current };
     match cx
         .store
         .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots, sender)

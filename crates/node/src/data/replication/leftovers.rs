@@ -11,7 +11,7 @@ use annulus_coordinator::Losses;
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
-use crate::cluster::{Cluster, records};
+use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
@@ -58,7 +58,7 @@ impl Leftovers {
 
     /// Forgets the clocks of partitions that now belong to others, and begins to delete their objects.
     pub(crate) fn on_new_ring(&mut self, cluster: &Cluster, store: &mut Store) {
-        self.next_key = (!records::is_declared_lost(&store.replica)).then(Bytes::new);
+        self.next_key = (!store.is_given_up).then(Bytes::new);
         store.has_leftovers = self.next_key.is_some();
         let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
         // After a loss, the owners may have given up a write that only this node has. Its clock would delete the value before that write.

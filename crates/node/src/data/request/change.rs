@@ -116,7 +116,7 @@ impl Requests {
         let known = known.join(change.found.unwrap_or_default());
         let (mut before, mut promise) = (Cow::Borrowed(&known), None);
         if let Change::Replace(replacement) = &change.change {
-            let live = cx.catalog.without_expired(cluster, &address.bucket, &known);
+            let live = cx.catalog.as_read(cluster, &address.bucket, &known);
             let etag = etag_of(&live.shown(cluster.wall_millis(), options.policy));
             // The entity tag is the same if an element was added again, or if a counter is back at its sum.
             let has_unseen = |seen: &CausalContext| live.dots().any(|dot| !seen.contains(dot));
@@ -124,16 +124,22 @@ impl Requests {
                 return Err(Failure::ConditionFailed { etag, region: None });
             }
             if options.has_majority(cluster, address.partition) {
-                let current = live
-                    .versions()
-                    .iter()
-                    .filter(|(_, version)| !version.is_expired(cluster.wall_millis()));
-                promise = Some(Promise::OnlyWinner(current.map(|(dot, _)| *dot).collect()));
+                promise = Some(Promise::OnlyWinner(live.unexpired(cluster.wall_millis()).collect()));
             }
             if !is_reset {
                 before = live;
             }
         }
+        let increments = matches!(change.change, Change::Increment(_));
+        let postponed = increments.then(|| known.postponed(|stamp| cluster.jump_since(stamp)));
+        // After a jump of the clock, the window has a later end. No total can move there, so the increment goes to a separate one.
+        let continues_totals = match postponed.flatten() {
+            Some(postponed) => {
+                before = Cow::Owned(postponed);
+                false
+            }
+            None => plan.who.is_owner(),
+        };
         cx.store
             .observe(cluster, before.versions().iter().map(|(_, version)| version));
         let (modified, expires) = stamp_write(cluster, cx.store, options.expiry);
@@ -149,25 +155,19 @@ impl Requests {
             sharers.push(origin(cluster, &address.bucket, address.partition.placement)?);
             sharers.extend(cx.catalog.links().origins_of(&address.bucket));
         }
-        let coordinator = Coordinator {
-            sharers: &sharers,
-            ..as_coordinator(
-                cluster,
-                cx.store,
-                &address,
-                &plan,
-                modified,
-                self.last_totals.of(&address),
-            )
-        };
+        let last = self.last_totals.of(&address);
+        let mut coordinator = as_coordinator(cluster, cx.store, &address, &plan, modified, last);
+        coordinator.sharers = &sharers;
+        if !continues_totals {
+            coordinator.standing = Standing::Fallback { last };
+        }
         let contribution = before
             .change(&change.change, coordinator, lifetime, change.context.as_ref())
             .map_err(limit_reached)?;
         let sends_all = must_send_all(&change.change, &contribution);
         // Allocate dots only after all checks. If one were not used, it would leave a gap in every clock.
         let (object, dots) = under_new_dots(cluster, cx.store, &address, contribution);
-        let increments = matches!(change.change, Change::Increment(_));
-        if let Some(dot) = object.dots().next().filter(|_| increments && !is_owner) {
+        if let Some(dot) = object.dots().next().filter(|_| increments && !continues_totals) {
             self.last_totals.remember(&address, dot);
         }
         let mut seen = object.context().clone();
@@ -188,7 +188,12 @@ impl Requests {
             delta.object = whole;
         } else if increments && is_owner {
             // A fallback knows only its hints.
-            count = Some(known.join(delta.object.clone()).count(modified.millis));
+            let whole = known.join(delta.object.clone());
+            count = Some(
+                cx.catalog
+                    .as_read(cluster, &address.bucket, &whole)
+                    .count(modified.millis),
+            );
         }
         let seen = change.seen.map(|_| seen);
         let write = PreparedWrite {

@@ -333,13 +333,13 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
     if placement.is_strong() {
         return Err(format!("bucket {bucket} has just become strong"));
     }
-    let (limit, now) = (MAX_PART.min(asked.limit as usize), cluster.wall_millis());
+    let limit = MAX_PART.min(asked.limit as usize);
     let listed = if asked.with_hidden {
         cx.store
             .replica
             .list_with_hidden(bucket, placement, prefix, start, limit)
     } else {
-        cx.store.replica.list(bucket, placement, prefix, start, limit, now)
+        live_keys(cx, asked, placement, limit)
     };
     match listed {
         Ok(mut page) => {
@@ -358,6 +358,30 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
             Err(error.to_string())
         }
     }
+}
+
+/// The index does not say by which clock a key expires. If that matters after a jump of the clock, the key is read.
+fn live_keys(
+    cx: &Context<'_>,
+    asked: &PeerList,
+    placement: Placement,
+    limit: usize,
+) -> Result<annulus_storage::Page, EngineError> {
+    let (cluster, replica, bucket) = (cx.cluster, &cx.store.replica, &asked.bucket);
+    let live_at = |time| replica.list(bucket, placement, &asked.prefix, &asked.start, limit, time);
+    let (earliest, latest) = cluster.wall_millis_of_any().into_inner();
+    let mut page = live_at(earliest)?;
+    if earliest < latest {
+        let certain = live_at(latest)?.keys;
+        let has_expired = |key: &Key| {
+            let stored = replica.read(&cluster.address(bucket, key, placement).ok()?).ok()?;
+            let stored = cx.catalog.as_read(cluster, bucket, &stored);
+            (stored.has_values() && stored.unexpired(cluster.wall_millis()).next().is_none()).then_some(())
+        };
+        page.keys
+            .retain(|key| certain.binary_search(key).is_ok() || has_expired(key).is_none());
+    }
+    Ok(page)
 }
 
 /// The nodes to ask. They include enough of the owners that count, for every partition.

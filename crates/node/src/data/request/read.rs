@@ -27,6 +27,7 @@ use crate::data::request::write::NewWrite;
 use crate::data::request::{Behaviour, Requests};
 use crate::data::{Context, DataPath};
 use crate::outbox::Outbox;
+use crate::outbox::read_memory::Reserved;
 use crate::requester::Requester;
 use crate::task::{Task, timed_out};
 
@@ -44,6 +45,7 @@ pub(crate) struct ReadWork {
     seen: Option<CausalContext>,
     /// Set once the owners lacked writes that the session has seen. After each pause, all owners are asked again.
     pause: Option<Pause>,
+    _memory: Option<Reserved>,
 }
 
 impl Behaviour for Task<ReadWork> {
@@ -242,6 +244,12 @@ impl Requests {
         } = read;
         let who = readers(cx, &address, &options);
         let known = known_here(cx, &address, &who);
+        // A read before a write is not refused: an earlier attempt may have stored that write.
+        let held = known.as_ref().filter(|_| matches!(then, Then::Reply));
+        let _memory = match cx.outbox.read_memory.reserve(held.map_or(0, Object::value_bytes)) {
+            Ok(reserved) => reserved,
+            Err(failure) => return self.reply(cx, requester, Err(failure)),
+        };
         let required = required_near(cluster, cluster.me(), address.partition, &options);
         let (local, unconfirmed) = if cx
             .store
@@ -277,6 +285,7 @@ impl Requests {
             was_slow: false,
             seen,
             pause: None,
+            _memory,
         };
         let id = self.begin_task(cx.outbox, requester, "read");
         let task = Task::new(cluster, id, requester, options.deadline, work);
@@ -413,7 +422,7 @@ impl Requests {
             Ok(local) => local.join(merged.clone()),
             Err(_) => merged.clone(),
         };
-        let live = cx.catalog.without_expired(cluster, &address.bucket, &current);
+        let live = cx.catalog.as_read(cluster, &address.bucket, &current);
         let etag = etag_of(&live.shown(now.wall_millis, options.policy));
         let is_written = |forwarded: &ForwardedWrite| current.context().contains(forwarded.identity.dot);
         let is_written = write.forwarded.as_deref().is_some_and(is_written);
@@ -438,13 +447,7 @@ impl Requests {
         let is_met = holds(condition, etag) && has_seen(condition, write.context.as_ref(), &current);
         let ignores_token = options.policy == ConflictPolicy::LastWriteWins;
         let deletes_all = write.is_unconditional_delete() && (write.context.is_none() || ignores_token);
-        let checked = || {
-            live.versions()
-                .iter()
-                .filter(|(_, version)| !version.is_expired(now.wall_millis))
-                .map(|(dot, _)| *dot)
-                .collect()
-        };
+        let checked = || live.unexpired(now.wall_millis).collect();
         let promise = match condition {
             None => write.promise,
             Some(_) if !options.has_majority(cluster, address.partition) => None,
@@ -545,7 +548,7 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
 fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
     let cluster = cx.cluster;
     let merged = work.round.merged();
-    let live = cx.catalog.without_expired(cluster, &work.address.bucket, merged);
+    let live = cx.catalog.as_read(cluster, &work.address.bucket, merged);
     let versions = live.shown(cluster.wall_millis(), work.options.policy);
     let lineage = if work.options.policy == ConflictPolicy::Counter {
         let own = origin(cluster, &work.address.bucket, work.address.partition.placement)?;

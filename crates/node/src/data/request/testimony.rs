@@ -5,6 +5,7 @@
 
 use annulus_causality::{Dot, Object};
 use annulus_coordinator::{Counted, Failure, PerOwner, Verdict};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, Inquiry, Testimony};
 use annulus_ring::{Address, NodeId};
 
@@ -122,8 +123,15 @@ pub(super) fn store_and_testify(
         // A repair has brought this write already, so nothing shows whether it came first.
         (is_witness, was_replaced) = (false, false);
     }
+    // Other owners may still have a value that an unfinished delete has removed here.
+    let had_others = checked.is_empty()
+        && cx
+            .store
+            .replica
+            .has_logged_beyond(address, delta.object.context(), &delta.dots)
+        && !planted(Mutant::DeleteHidesMissed);
     let applied = cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
-    let missed = if was_replaced || applied.has_others {
+    let missed = if was_replaced || had_others || applied.has_others {
         Some(Box::new(before.map_or_else(|| stored(cx, address), Ok)?))
     } else {
         None

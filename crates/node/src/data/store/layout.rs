@@ -8,7 +8,6 @@ use annulus_storage::LayoutError;
 
 use crate::cluster::{Cluster, records};
 use crate::data::store::Store;
-use crate::io::Severity;
 use crate::outbox::Outbox;
 
 /// How much a node reads to estimate the size of buckets. Its requests wait meanwhile.
@@ -41,7 +40,7 @@ impl Store {
     /// Begins to copy the partitions that this node did not store in the topology that it knew before, whatever is on its disk.
     pub(crate) fn gain_partitions(&mut self, cluster: &Cluster, outbox: &mut Outbox, before: &Topology) {
         let Some(topology) = cluster.topology() else { return };
-        // A node that was declared lost and added again may have missed any number of changes.
+        // An empty directory may have joined while its node was lost.
         let is_new = topology
             .member_since(cluster.me())
             .is_some_and(|since| since > before.epoch());
@@ -74,31 +73,10 @@ impl Store {
         // Nobody has written to them yet.
         let defined = topology.defined_since(before);
         let takes_back = is_undone(topology) && !is_undone(before) && !planted(Mutant::NothingTakenBack);
-        let is_member = topology.member(cluster.me()).is_some();
-        // The ring has changed without waiting for this node. So the node has not handed over its data.
-        let had_data = match stage(before) {
-            // A new owner that was still copying had nothing that others lack.
-            Some(Stage::Copying) => before.ring().member(cluster.me()).is_some(),
-            _ => before.member(cluster.me()).is_some(),
-        };
-        let has_missed_epochs = before.epoch() < topology.known_by_all() || before.generation() < topology.generation();
-        let was_left_behind =
-            has_missed_epochs && had_data && !is_member && !has_handed_over(before, topology, cluster.me());
-        let is_lost = topology.is_lost(cluster.me()) || was_left_behind;
-        if is_lost {
-            self.replica.mark_hints_outdated();
-        }
-        if is_lost && !records::is_declared_lost(&self.replica) {
-            records::put_declared_lost(&mut self.replica);
-            let text = "This node was declared lost, and the ring has changed without it. It serves requests, but stores no data for the \
-                        cluster any more. The data in its directory is kept. To use the node again, stop it, empty its directory, and add it \
-                        to the ring.";
-            outbox.log(Severity::Warn, text.into());
-        }
-        if before.is_lost(cluster.me()) && is_member && !is_lost {
-            let text =
-                "This node belongs to the ring again, because the change that would have removed it was cancelled.";
-            outbox.log(Severity::Info, text.into());
+        if is_left_behind(before, topology, cluster.me()) {
+            records::put_given_up(&mut self.replica);
+            self.is_given_up = true;
+            return;
         }
         let held = cluster.held();
         let takes_over = |partition: &PartitionId| {
@@ -184,6 +162,26 @@ impl Store {
         }
         unfinished
     }
+}
+
+/// Whether the ring has gone on without a node's data: it was declared lost, or has missed its own removal. That data could bring back what was
+/// deleted or replaced since.
+fn is_left_behind(before: &Topology, now: &Topology, node: NodeId) -> bool {
+    let had_data = match before.change().map(|change| change.stage) {
+        // Only an empty directory goes on from there.
+        _ if before.is_lost(node) => return false,
+        // A new owner that was still copying had nothing that others lack.
+        Some(Stage::Copying) => before.ring().member(node).is_some(),
+        _ => before.member(node).is_some(),
+    };
+    let has_missed_epochs = before.epoch() < now.known_by_all() || before.generation() < now.generation();
+    let was_out = match now.member_since(node) {
+        // A recovery may add a new owner for the second time.
+        Some(_) if before.ring().member(node).is_none() => false,
+        Some(since) => since > before.epoch() && before.generation() == now.generation(),
+        None => has_missed_epochs,
+    };
+    had_data && (now.is_lost(node) || (was_out && !has_handed_over(before, now, node)))
 }
 
 /// Whether a node was leaving when it knew `before`, and the new owners already answered reads. If that change settled, they have all data

@@ -30,6 +30,10 @@ impl Store {
 
     pub(crate) fn check_started(&self, cluster: &Cluster) -> Result<(), Failure> {
         cluster.check_place()?;
+        if self.is_given_up {
+            let reason = "it was declared lost".into();
+            return Err(Failure::NotReady { reason });
+        }
         if let Some(reason) = cluster.why_kept_out().or_else(|| cluster.why_yielding()) {
             return Err(Failure::NotReady { reason });
         }

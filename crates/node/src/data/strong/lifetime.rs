@@ -2,17 +2,14 @@
 //!
 //! **The rule.** A value ends once the leader's monotonic clock has timed its whole `ttl`: from the write, or from the election if another leader
 //! has written it. So that elections cannot prolong it for ever, it also ends [`MAX_SKEW`] after its expiry. That is judged by the earliest wall clock
-//! that the leader has had, so a clock that jumps ahead ends nothing.
+//! of this term, or by the one that has written the value. So a clock that jumps ahead ends nothing.
 
 use std::time::Duration;
 
-use annulus_causality::{Instant, MAX_SKEW, Version};
+use annulus_causality::{Instant, MAX_CLOCK_STEP, MAX_SKEW, Version};
 use annulus_mutants::{Mutant, planted};
 
 use crate::settings::Now;
-
-/// If the two clocks drift apart by more than so many milliseconds, the wall clock has jumped.
-const JUMP: u64 = 500;
 
 /// A leader's clock.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +29,7 @@ impl Timer {
     pub(super) fn follow(before: Option<Timer>, now: Now, revision: u64) -> Timer {
         let offset = i64::try_from(now.wall_millis).unwrap_or(i64::MAX) - millis(now.monotonic);
         match before {
-            Some(timer) if timer.offset.abs_diff(offset) <= JUMP => timer,
+            Some(timer) if timer.offset.abs_diff(offset) <= MAX_CLOCK_STEP => timer,
             _ => Timer {
                 since: now.monotonic,
                 revision,
@@ -47,8 +44,8 @@ impl Timer {
         u64::try_from(millis(now).saturating_add(self.offset)).unwrap_or(0)
     }
 
-    /// When a value may end. `None` if it has no `ttl`.
-    pub(super) fn end_of(self, version: &Version) -> Option<Instant> {
+    /// When a value may end. `None` if it has no `ttl`. `jump` is how far the clock has jumped ahead since the write.
+    pub(super) fn end_of(self, version: &Version, jump: i64) -> Option<Instant> {
         // The time of the write was rounded down.
         let expires = version.expires?.saturating_add(1);
         let when = |offset: i64| {
@@ -59,7 +56,7 @@ impl Timer {
             return Some(when(self.offset));
         }
         let ttl = Duration::from_millis(expires.saturating_sub(version.modified.millis));
-        Some((self.since + ttl).min(when(self.least_offset) + MAX_SKEW))
+        Some((self.since + ttl).min(when(self.least_offset.min(self.offset.saturating_sub(jump))) + MAX_SKEW))
     }
 }
 
@@ -100,7 +97,7 @@ mod tests {
         };
         let mut lock = Version::new("".into(), None, Vec::new(), modified, Some(NOON + 1000 * ttl_seconds));
         lock.revision = NonZeroU64::new(7);
-        timer.end_of(&lock).expect("a lock ends").nanos() / 1_000_000_000
+        timer.end_of(&lock, 0).expect("a lock ends").nanos() / 1_000_000_000
     }
 
     #[test]

@@ -18,7 +18,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::serving::unknown;
 use super::{Groups, Held, records};
 use crate::cluster::Cluster;
-use crate::cluster::records::is_declared_lost;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::io::Severity;
@@ -167,7 +166,7 @@ impl Groups {
             if cluster.holds_group(group) {
                 let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);
                 self.held.entry(group).or_insert_with(empty);
-            } else if self.held.contains_key(&group) && !is_declared_lost(cx.store) {
+            } else if self.held.contains_key(&group) && !cx.store.is_given_up {
                 self.remove(cx.store, group);
             }
             self.tending.add(group, cluster.now());

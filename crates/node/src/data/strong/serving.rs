@@ -280,8 +280,17 @@ impl Serving<'_> {
             };
             stored.push(match version {
                 None => Stored::Nothing,
-                Some((_, version)) if self.timer.end_of(&version).is_some_and(|end| end <= now) => Stored::Due,
-                Some((dot, version)) => Stored::Live(dot, version),
+                Some((dot, mut version)) => {
+                    let jump = cx.cluster.jump_since(version.modified);
+                    let is_due = self.timer.end_of(&version, jump).is_some_and(|end| end <= now);
+                    // An increment keeps the expiry, but has a timestamp of the present clock.
+                    version.postpone(jump);
+                    if is_due {
+                        Stored::Due
+                    } else {
+                        Stored::Live(dot, version)
+                    }
+                }
             });
         }
         let judge = Judge {
@@ -628,9 +637,14 @@ fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key:
     if !cx.cluster.holds_group(group) || !cx.store.is_complete(group) {
         return *later("the copies of the key that can be reached are not complete yet; try again");
     }
-    let long_ago = cx.cluster.wall_millis().saturating_sub(MAX_SKEW.as_millis() as u64);
+    let cluster = cx.cluster;
+    let long_ago = |stamp| {
+        cluster
+            .wall_millis_of(stamp)
+            .saturating_sub(MAX_SKEW.as_millis() as u64)
+    };
     let result = match read_applied(cx, config.placement, bucket, key) {
-        Ok(Some((dot, version))) if !version.is_expired(long_ago) => {
+        Ok(Some((dot, version))) if !version.is_expired(long_ago(version.modified)) => {
             judge::found(dot, version, judge::counted_in(cx.cluster, config, bucket))
         }
         Ok(_) => LineResult::Absent,

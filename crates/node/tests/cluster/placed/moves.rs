@@ -182,6 +182,18 @@ fn a_plan_says_how_much_moves_to_another_region() {
         regions: [("carts".to_owned(), [("eu".to_owned(), 3), ("us".to_owned(), 2)].into())].into(),
         ..api::RingChange::default()
     };
+    let refusal = world.ask(id("n2"), Request::PlanRing(both.clone())).unwrap_err();
+    assert!(
+        refusal.to_string().contains("w=local_quorum across regions"),
+        "{refusal}"
+    );
+    let spec = BucketSpec {
+        w: Some(Level::Quorum),
+        ..regions(&[("eu", 3)], None)
+    };
+    world
+        .ask(id("n2"), Request::DeclareBucket(Bucket::parse("carts").unwrap(), spec))
+        .unwrap();
     let Ok(Answer::RingPlan(more)) = world.ask(id("n2"), Request::PlanRing(both)) else {
         panic!("no plan")
     };

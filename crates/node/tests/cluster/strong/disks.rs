@@ -342,7 +342,7 @@ fn reigns_stay_open_until_each_link_has_checked_a_loss() {
 
 /// They may be the last copies, so only the operator decides.
 #[test]
-fn writes_of_former_groups_close_the_new_ones() {
+fn writes_of_former_groups_do_not_reach_the_new_ones() {
     let mut world = World::with(5, |settings| {
         settings.strong_groups = GROUPS;
         settings.region = if settings.name.as_str() == "n4" { "us" } else { "eu" }.to_owned();
@@ -370,10 +370,8 @@ fn writes_of_former_groups_close_the_new_ones() {
     change(&mut world, &remove(&["n3"]));
     world.start(id("n4"));
     world.advance(5 * SECOND);
+    world.empty_given_up(id("n4"));
     change(&mut world, &add(&["n4"]));
     declare(&mut world);
-    assert_eq!(world.groups(node).closed, 1);
-    accept_loss(&mut world).unwrap();
-    world.advance(5 * SECOND);
     world.write_all(node, "1");
 }

@@ -363,6 +363,15 @@ impl<W: Watch> World<W> {
         }
     }
 
+    /// Does what a node that was given up tells its operator.
+    pub(crate) fn empty_given_up(&mut self, node: NodeId) {
+        assert!(self.node(node).is_given_up(), "{node} serves with its old directory");
+        self.kill(node);
+        self.wipe(node);
+        self.start(node);
+        self.advance(Duration::from_secs(10));
+    }
+
     fn carry_out(&mut self, node: NodeId, effect: Effect) {
         match effect {
             // No other cluster answers. The simulator tests linked clusters.

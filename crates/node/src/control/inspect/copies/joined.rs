@@ -33,26 +33,24 @@ impl<'a> Joined<'a> {
 
     /// The versions from which a reader's answer is made, the oldest first. The rule is that of `Object::visible`, except that all
     /// versions of a counter, set or map are returned.
-    pub(super) fn visible(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<&'a VersionOutline> {
+    pub(super) fn visible(
+        &self,
+        is_expired: impl Fn(&VersionOutline) -> bool,
+        policy: ConflictPolicy,
+    ) -> Vec<&'a VersionOutline> {
         let mut versions: Vec<_> = self.live.values().copied().collect();
         versions.order_by_key(|version| (version.modified, version.born_as.unwrap_or(version.dot)));
         if policy == ConflictPolicy::LastWriteWins {
             versions.drain(..versions.len().saturating_sub(1));
         }
         let mut seen = BTreeSet::new();
-        versions.retain(|version| {
-            !is_expired(version, wall_ms) && (policy.is_typed() || seen.insert(version.content_hash))
-        });
+        versions.retain(|version| !is_expired(version) && (policy.is_typed() || seen.insert(version.content_hash)));
         versions
     }
 }
 
 pub(super) fn dots(outline: &Outline) -> BTreeSet<Dot> {
     outline.versions.iter().map(|version| version.dot).gather()
-}
-
-pub(super) fn is_expired(version: &VersionOutline, wall_ms: u64) -> bool {
-    version.expires.is_some_and(|expires| expires <= wall_ms)
 }
 
 #[cfg(test)]
@@ -96,7 +94,7 @@ mod tests {
             let truth = objects.iter().cloned().fold(Object::default(), Object::join);
             prop_assert!(joined.live.keys().copied().eq(truth.dots()));
             for policy in [ConflictPolicy::Siblings, ConflictPolicy::LastWriteWins] {
-                prop_assert_eq!(joined.visible(8, policy).len(), truth.visible(8, policy).len());
+                prop_assert_eq!(joined.visible(|version| version.expires.is_some_and(|expires| expires <= 8), policy).len(), truth.visible(8, policy).len());
             }
             for (object, outline) in objects.iter().zip(&outlines) {
                 prop_assert_eq!(joined.missing_in(outline) == 0, object.versions() == truth.versions());
