@@ -15,7 +15,11 @@ const DRIFT: Duration = Duration::from_secs(1);
 pub(crate) fn check(world: &World, keys: &[(Address, Vec<NodeId>)]) -> Result<(), String> {
     let margin = (EXPIRY_MARGIN + DRIFT).as_millis() as u64;
     for process in &world.processes {
-        let wall_ms = process.now(world.now).wall_millis.saturating_sub(margin);
+        // Values from before a jump of all clocks expire by the former time.
+        let wall_ms = process
+            .now(world.now)
+            .wall_millis
+            .saturating_sub(margin + process.clock.leap_millis);
         // Disks that cannot be opened are reported by another check.
         let Ok(replica) = Replica::open(process.disk.copy(), world.partitions()) else {
             continue;
