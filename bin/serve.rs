@@ -111,7 +111,7 @@ fn serve(config: &Config, on_ready: impl FnOnce(&str) + 'static) -> Result<(), S
         let config = &config;
         let signals = Signals::listen().map_err(system("listening for signals"))?;
         let mut directory = DataDirectory::open(&config.data_dir, config.name.as_str())?;
-        annulus_commands::files::make_private(&config.data_dir).map_err(system("protecting the data"))?;
+        annulus_commands::files::make_private(&config.data_dir, |_| true).map_err(system("protecting the data"))?;
         let engine = EngineKind::choose(config.engine, &directory)?;
         let http = listen("--http", &config.http).await?;
         let peer = listen("--peer", &config.peer).await?;
@@ -443,8 +443,9 @@ impl<'a> Server<'a> {
         if provenance == Provenance::Copy && !self.settings.is_restored {
             tracing::warn!(
                 node = %self.config.name,
-                "{} is a copy, and may be old, so the node starts as with --restored. A directory that was only moved, after a clean stop, \
-                 needs --moved at its first start. Strong buckets that no other node can refill stay closed until `annulus ring recover`.",
+                "{} is a copy, and may be old, so the node starts as with --restored. If the directory was only moved, after a clean stop, \
+                 copy the original again, and start with --moved; it is too late for this copy. Strong buckets that no other node can refill \
+                 stay closed until `annulus ring recover --accept-loss`.",
                 directory.path().display()
             );
         }

@@ -144,6 +144,14 @@ fn nodes_stay_below_a_cap_whatever_their_clients_ask_for_and_do_not_read() {
             cluster.put(0, &path, &vec![key as u8; 1 << 20]).status == 204
         });
     }
+    for key in 0..4 {
+        assert_eq!(
+            cluster
+                .put(0, &format!("/v1/kv/strong/%7Bt%7D{key}"), &vec![0; 1 << 20])
+                .status,
+            204
+        );
+    }
     (0..3).for_each(|node| cap_memory(&cluster, node, 256 << 20));
     let get = |path: String| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let batch = |bucket: &str| {
@@ -154,7 +162,19 @@ fn nodes_stay_below_a_cap_whatever_their_clients_ask_for_and_do_not_read() {
             body.len()
         )
     };
-    let kinds: [(&str, &dyn Fn(usize) -> String); 5] = [
+    let atomic = |last: &str| {
+        let lines = (0..4).map(|key| format!("{{\"op\":\"get\",\"bucket\":\"strong\",\"key\":\"{{t}}{key}\"}}\n"));
+        let body = lines.collect::<String>() + last;
+        format!(
+            "POST /v1/batch?atomic=true HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    let kinds: [(&str, &dyn Fn(usize) -> String); 7] = [
+        ("atomic reads", &|_| atomic("")),
+        ("atomic writes", &|_| {
+            atomic(r#"{"op":"delete","bucket":"strong","key":"{t}other"}"#)
+        }),
         ("values", &|client| get(format!("/v1/kv/b/{}", client % KEYS))),
         ("strong values", &|client| {
             get(format!("/v1/kv/strong/{}", client % KEYS))

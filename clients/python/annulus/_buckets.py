@@ -121,7 +121,7 @@ class BaseClient:
     def buckets(self) -> Plan[list[dict[str, Any]]]:
         """Returns all buckets. `declared` is false if a bucket is not declared, but holds keys.
 
-        Only strong buckets have `consistency`, and `survives`: `"region"`, `"node"` or `"nothing"`.
+        Only strong buckets have `consistency`. `survives` is `"region"`, `"node"` or `"nothing"`.
         Only a bucket that is moving has `change`: the ID of that change of the ring.
         Only a strong bucket whose keys a standby has left out has `lacks_keys`.
         """

@@ -124,7 +124,7 @@ export interface Declaration {
   bucket: string;
   /** `"strong"`: reads and writes are linearizable. The nodes leave it out for an eventual bucket. */
   consistency?: "eventual" | "strong";
-  /** What a strong bucket can lose, and still serve all keys. */
+  /** What the bucket can lose, and still serve all keys. */
   survives?: "region" | "node" | "nothing";
   /** `true` if a standby has left out the keys of this strong bucket. See `acceptLoss` of `configure`. */
   lacksKeys?: boolean;

@@ -9,7 +9,7 @@ import { toText } from "./values.js";
 export interface IdempotencyOptions {
   /**
    * In a strong bucket, a call with the same key and arguments gets the first answer for 24 hours, and is not done again.
-   * Without it, that holds for the retries of one call. Eventual buckets ignore it.
+   * Without it, that holds for the retries of one call. Eventual buckets refuse it.
    */
   idempotencyKey?: string | undefined;
 }

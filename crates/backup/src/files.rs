@@ -26,6 +26,11 @@ pub(crate) fn name_of(number: u64) -> String {
     format!("{number:012}{SUFFIX}")
 }
 
+/// Whether a backup has files with such a name.
+pub fn is_file_of_backup(name: &str) -> bool {
+    name == LATEST || name.contains(SUFFIX)
+}
+
 pub(crate) struct Files<P> {
     pub(crate) place: P,
     pub(crate) cipher: Option<Box<dyn Cipher>>,

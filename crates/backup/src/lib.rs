@@ -33,6 +33,7 @@ mod writer;
 pub use backup::{Backup, Moment, Point};
 pub use error::{Error, Time};
 pub use file::{Cipher, Part, Salt};
+pub use files::is_file_of_backup;
 pub use header::{Facts, Generation, Kind, PointTimes, Range};
 pub use keys::{Keys, Points, Selection, Wanted};
 pub use place::{Creation, InMemory, Place, PlaceError};

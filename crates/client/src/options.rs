@@ -43,7 +43,7 @@ pub struct Options {
     /// Lets the nearest copy answer a read alone, also without a majority. It may lack the latest writes.
     pub stale: bool,
     /// Names a write, in 1 to 255 visible ASCII characters. For 24 hours, a strong bucket answers the same write with the same name without
-    /// doing it again. Default: a random name that lasts as long as the call. Eventual buckets, [`batch`](crate::Client::batch) and
+    /// doing it again. Default: a random name that lasts as long as the call. Eventual buckets refuse it. [`batch`](crate::Client::batch) and
     /// [`update`](crate::Client::update) ignore it.
     pub idempotency_key: Option<String>,
 }

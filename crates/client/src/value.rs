@@ -238,7 +238,7 @@ pub struct Put {
     pub content_type: Option<String>,
     /// Metadata, stored as `Annulus-Meta-*`.
     pub meta: BTreeMap<String, String>,
-    /// The versions that the write replaces. Without a context, the write replaces those that its coordinator knows.
+    /// The versions that the write replaces. Without a context, the write replaces every write that was acknowledged before it began.
     pub context: Option<Context>,
     /// The condition for the write.
     pub condition: Condition,

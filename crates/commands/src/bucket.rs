@@ -264,7 +264,7 @@ impl Declare {
 }
 
 /// Whether to wait for the change of the ring that a declaration begins.
-pub(super) enum Wait {
+enum Wait {
     No,
     /// The answer for an empty bucket does not name the change. So wait for any change other than the one that was running before.
     Yes {
@@ -273,7 +273,7 @@ pub(super) enum Wait {
 }
 
 impl Wait {
-    pub(super) async fn before_declaring(client: &Client, waits: bool) -> Wait {
+    async fn before_declaring(client: &Client, waits: bool) -> Wait {
         if !waits {
             return Wait::No;
         }

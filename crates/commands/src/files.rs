@@ -12,6 +12,9 @@ pub const PRIVATE_FILE: u32 = 0o600;
 /// The permissions of a new folder for such files.
 pub const PRIVATE_FOLDER: u32 = 0o700;
 
+/// Marks a folder that all users share, such as `/tmp`.
+const STICKY: u32 = 0o1000;
+
 /// The largest file with settings, a token or certificates. All authorities of a system together have less than a tenth of this.
 const SMALL_BYTES: u64 = 4 << 20;
 
@@ -86,10 +89,22 @@ pub fn create_folders(folder: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Lets only its owner into a folder. A folder of another user cannot be changed, and is accepted unless all users may enter it.
-pub fn make_private(folder: &Path) -> io::Result<()> {
+/// A shared folder is refused, and so is one with files of which none `is_own`.
+pub fn make_private(folder: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<()> {
     let mode = folder.metadata()?.mode();
     if mode & 0o077 == 0 {
         return Ok(());
+    }
+    let names = fs::read_dir(folder)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect::<io::Result<Vec<_>>>()?;
+    let has_others =
+        names.iter().any(|name| name != "lost+found") && !names.iter().any(|name| name.to_str().is_some_and(&is_own));
+    if has_others || mode & STICKY != 0 {
+        return Err(io::Error::other(format!(
+            "other users could read {}, and may need its files; use a new directory in it",
+            folder.display()
+        )));
     }
     match fs::set_permissions(folder, fs::Permissions::from_mode(mode & !0o077)) {
         Err(error) if mode & 0o007 != 0 => Err(io::Error::other(format!(

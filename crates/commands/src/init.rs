@@ -9,7 +9,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 #[derive(clap::Args)]
 pub(crate) struct Init {
     /// How many nodes form the cluster
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=annulus_membership::MAX_FOUNDERS as i64))]
     nodes: u16,
     /// How long to wait until they run and know each other
     #[arg(long, default_value = "1m", value_name = "TIME", value_parser = humantime::parse_duration)]

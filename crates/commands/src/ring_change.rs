@@ -286,7 +286,7 @@ impl Options {
     }
 
     /// Shows the plan of a change, and asks whether to begin it. `None` if only the plan is wanted.
-    pub(super) async fn agreed_plan(&self, client: &Client, change: &RingChange) -> Result<Option<RingPlan>, Failure> {
+    async fn agreed_plan(&self, client: &Client, change: &RingChange) -> Result<Option<RingPlan>, Failure> {
         let plan = client.plan_ring(change).await?;
         if !self.target.json {
             print_plan(&plan)?;

@@ -98,7 +98,7 @@ pub(crate) struct ReadOptions {
 #[derive(Args)]
 pub(crate) struct WriteOptions {
     /// A name for this write. For 24 hours, a strong bucket answers the same write with the same name without doing it again. Eventual buckets
-    /// ignore it
+    /// refuse it
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
     #[command(flatten)]

@@ -127,7 +127,7 @@ options! {
         /// Address that other nodes connect to, if it differs from --peer
         #[arg(value_name = "HOST:PORT")]
         advertise_peer: Endpoint,
-        /// Form a new cluster once this many nodes see each other; set the same number on all of them
+        /// For scripts: form a cluster without `annulus init` once this many empty nodes see each other; set the same number on all of them
         #[arg(value_name = "NODES", value_parser = parse_positive)]
         bootstrap_expect: usize,
         /// Name of the machine, if several nodes share it; the replicas of a key are spread over machines

@@ -174,7 +174,7 @@ pub enum Failure {
     /// `409`: the write was stored, but some owner had another one that its coordinator had not seen. Without a condition, the client never
     /// gets this: its node writes again with the token.
     #[error(
-        "another write to this key came at the same time, so the condition may not have held; this write may stay as a sibling; read the key \
+        "this write has met another one, or its coordinator has failed, so the condition may not have held; this write may stay as a sibling; read the key \
          again"
     )]
     Contended {

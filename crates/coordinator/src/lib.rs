@@ -70,8 +70,8 @@ pub use region::{RegionView, Served};
 pub use report::{ClusterEvent, CopiesReport, EventsView, HistoryView, ImpairedCopy, Load, LoadSample, NodeReport};
 pub use request::{
     BucketConfig, BucketSpec, BucketView, BucketsView, Condition, Consistency, Counted, Durability, FOREVER, Found,
-    KeyRequest, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page, Seen, Written,
-    is_forever,
+    KeyRequest, LARGE_ANSWER_BYTES, Level, LevelError, ListRequest, MAX_PAGE, Mode, NewValue, Operation, Options, Page,
+    Seen, Written, is_forever,
 };
 pub use rights::{May, Right, Rights};
 pub use session::{MAX_SESSION_BYTES, Session, Spread};

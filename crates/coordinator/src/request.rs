@@ -44,7 +44,7 @@ impl Level {
     /// The cheapest level of reads that sees writes of this level, if a key has `n` copies. No cheap level sees all writes of
     /// `local_quorum`, so it stays within its region, too.
     #[must_use]
-    pub fn seen_by(self, n: u8) -> Level {
+    pub fn cheapest_read(self, n: u8) -> Level {
         match self {
             Level::Count(count) => Level::Count(n + 1 - count.clamp(1, n)),
             Level::One => Level::All,
@@ -252,7 +252,7 @@ impl Operation {
     }
 
     /// Whether it has both an entity tag and a context. If it loses a race, it becomes a sibling like any write with that context.
-    pub fn is_guarded(&self) -> bool {
+    pub fn has_etag_and_context(&self) -> bool {
         match self {
             Operation::Write { token, condition, .. } => {
                 token.is_some() && matches!(condition, Some(Condition::Match(_)))
@@ -333,6 +333,9 @@ pub struct ListRequest {
     /// The consistency options `?r=` and `?timeout=`.
     pub options: Options,
 }
+
+/// The memory of a smaller answer is not counted. The limits of requests and connections bound it well enough.
+pub const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
 /// Most keys in one page of a listing.
 pub const MAX_PAGE: usize = 1000;

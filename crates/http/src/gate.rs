@@ -6,6 +6,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
+use annulus_coordinator::LARGE_ANSWER_BYTES;
 use bytes::Bytes;
 
 use crate::limits::{Limits, PAGE_BYTES};
@@ -14,9 +15,6 @@ use crate::read_turns::ReadTurns;
 
 /// The requests in progress that operators may have beyond the limit.
 const FOR_OPERATORS: usize = 16;
-
-/// A smaller answer is not counted: it fits into the memory that is planned for its connection.
-pub(crate) const LARGE_ANSWER_BYTES: usize = 16 << 10;
 
 /// Counts and their limits, shared by all threads that serve clients.
 #[derive(Debug)]
@@ -132,18 +130,32 @@ impl Gate {
         }
     }
 
-    /// Counts the answer to a read until it was sent. The last one that is admitted may exceed the limit, so none is too large.
+    /// Counts the answer to a read until it was sent, or refuses it. The last one that is admitted may exceed the limit, so none is too large.
     pub(crate) fn unsent(self: &Arc<Self>, answer: Bytes) -> Result<Bytes, Problem> {
-        if answer.len() < LARGE_ANSWER_BYTES {
-            return Ok(answer);
+        if answer.len() >= LARGE_ANSWER_BYTES {
+            self.check_unsent()?;
         }
-        let most = self.answer_bytes.most.saturating_add(answer.len() - 1);
-        if !self.answer_bytes.add_within(answer.len(), most) {
-            let detail = "the node's memory for answers is used up by clients that have not read theirs; retry";
-            return Err(OVERLOADED.because(detail).fact("outcome", "none"));
+        Ok(self.unsent_anyway(answer))
+    }
+
+    /// Fails if there is no memory for another large answer.
+    pub(crate) fn check_unsent(&self) -> Result<(), Problem> {
+        if self.answer_bytes.get() < self.answer_bytes.most {
+            return Ok(());
         }
-        let (gate, bytes) = (Arc::clone(self), answer.len());
-        Ok(guarded(answer, AnswerMemory { gate, bytes }))
+        let detail = "the node's memory for answers is used up by clients that have not read theirs; retry";
+        Err(OVERLOADED.because(detail).fact("outcome", "none"))
+    }
+
+    /// Counts an answer that can no longer be refused, because its request has written.
+    pub(crate) fn unsent_anyway(self: &Arc<Self>, answer: Bytes) -> Bytes {
+        let bytes = answer.len();
+        if bytes < LARGE_ANSWER_BYTES {
+            return answer;
+        }
+        self.answer_bytes.now.fetch_add(bytes, Relaxed);
+        let gate = Arc::clone(self);
+        guarded(answer, AnswerMemory { gate, bytes })
     }
 
     /// Whether unsent answers take half of their memory, so that no client should ask for several at once.

@@ -13,7 +13,6 @@ use crate::{
     activity::Phase,
     body::RequestBody,
     gate::Entered,
-    gate::LARGE_ANSWER_BYTES,
     metrics::Route,
     metrics::increment,
     problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
@@ -45,7 +44,6 @@ pub(crate) async fn answer<S: Service>(
     let (route, mut handled) = check_and_dispatch(&connection, &mut head, body).await;
     // Pages of changes have a limit of their own, and operators must see why a node is overloaded.
     if let Ok(Body::Full(answer)) = handled.as_mut().map(Response::body_mut)
-        && answer.len() >= LARGE_ANSWER_BYTES
         && is_read
         && matches!(route, Route::ReadKey | Route::List)
     {

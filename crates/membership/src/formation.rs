@@ -186,8 +186,8 @@ impl Founding {
         let names = names(vote.founders().iter().map(|founder| &founder.member.name));
         match count {
             _ if count > expect => Err(Obstacle::Problem(format!(
-                "{count} founders are in sight ({names}), but {expect} are expected: stop the extra ones, or restart \
-                them without --bootstrap-expect so that they join"
+                "{count} founders are in sight ({names}), but {expect} are expected: stop the extra ones until \
+                the cluster has formed"
             ))),
             _ if count < expect => Err(Obstacle::Waiting(format!(
                 "waiting for {} more of {expect} founders; in sight: {names}",

@@ -23,7 +23,7 @@ use annulus_coordinator::Reply;
 use bytes::Bytes;
 
 use crate::message::Message;
-use crate::peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Testimony};
+use crate::peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Promise, Testimony};
 use crate::regions::{RegionLag, RegionReport};
 use value::{Tagged, Wire};
 
@@ -173,7 +173,13 @@ value::wire_struct!(PeerWrite {
     abridged,
     inquiry
 });
-value::wire_struct!(Inquiry { read, checked });
+value::wire_struct!(Inquiry { read, promise });
+value::wire_enum!(Promise {
+    0 => IsSeen,
+    1 => ReplacesEarlier,
+    2 => OnlyWinner(checked),
+    3 => Touches(checked),
+});
 value::wire_struct!(Testimony { is_witness, missed });
 value::wire_struct!(PeerRelay { on, write });
 value::wire_struct!(PeerRead {

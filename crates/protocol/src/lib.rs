@@ -48,5 +48,5 @@ pub use message::{
     RequestId, Vouching, WireKey, WriteIdentity,
 };
 pub use packed::{MAX_PART_BYTES, Packer, Unpacker};
-pub use peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Testimony};
+pub use peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Promise, Testimony};
 pub use regions::{RegionLag, RegionReport};

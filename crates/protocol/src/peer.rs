@@ -36,8 +36,21 @@ pub struct PeerWrite {
 pub struct Inquiry {
     /// The owner is a witness if it would count in this read.
     pub read: Asks,
-    /// The versions for which the write's condition holds. No other write may have replaced them.
-    pub checked: Vec<Dot>,
+    /// What the write promises.
+    pub promise: Promise,
+}
+
+/// What a write promises its client beyond being stored.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Promise {
+    /// Later reads see it. So it needs witnesses: another owner may yet be given back an older directory that proves to be its original.
+    IsSeen,
+    /// It has no context, and replaces every write that was acknowledged before it began.
+    ReplacesEarlier,
+    /// It has a condition, which holds for these versions. No other conditional write replaces them too.
+    OnlyWinner(Vec<Dot>),
+    /// It changes only the expiry of these versions, and does not bring them back if another write has replaced them.
+    Touches(Vec<Dot>),
 }
 
 /// An owner's answer to an [`Inquiry`]. The default says nothing.

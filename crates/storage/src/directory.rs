@@ -17,7 +17,6 @@ use std::sync::Arc;
 use crate::engine::{EngineError, Syncer, wait_for_release};
 
 pub use error::DirectoryError;
-use home::Home;
 pub use home::Provenance;
 pub(crate) use identity::Identity;
 pub(crate) use space::FreeSpace;
@@ -35,6 +34,8 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 const LOCK_FILE: &str = "LOCK";
 /// An empty file that exists from a clean stop until the node runs again.
 const STOPPED_FILE: &str = "STOPPED";
+/// Each start makes it anew, so a tool that copies only changed files cannot keep it.
+const STARTED_FILE: &str = "STARTED";
 /// Prefix of the directory of a damaged engine that was set aside.
 const SET_ASIDE_PREFIX: &str = "damaged-";
 /// Where another engine gets a copy of the data, until it has all of it.
@@ -125,7 +126,7 @@ pub struct DataDirectory {
     cluster: Option<String>,
     copies: Option<u8>,
     /// Where the engine was when the node last ran.
-    home: Option<Home>,
+    home: Option<String>,
     has_older_format: bool,
     _lock: File,
 }
@@ -199,13 +200,16 @@ impl DataDirectory {
     /// # Errors
     /// If the directory cannot be read.
     pub fn provenance(&self) -> Result<Provenance, DirectoryError> {
-        let both = self.home.zip(self.home_of_engine()?);
-        Ok(both.map_or(Provenance::Unknown, |(noted, found)| noted.judge(found)))
+        Ok(match self.home.as_ref().zip(self.present_home()?) {
+            Some((noted, found)) if *noted == found => Provenance::Original,
+            Some(_) => Provenance::Copy,
+            None => Provenance::Unknown,
+        })
     }
 
-    fn home_of_engine(&self) -> Result<Option<Home>, DirectoryError> {
+    fn present_home(&self) -> Result<Option<String>, DirectoryError> {
         let path = self.engines()?.first().map(|engine| self.engine_path(engine));
-        path.map(|path| Home::of(&path).map_err(io_error("checking", &path)))
+        path.map(|path| home::describe(&path, &self.place.path.join(STARTED_FILE)).map_err(io_error("checking", &path)))
             .transpose()
     }
 
@@ -222,7 +226,7 @@ impl DataDirectory {
                 path: self.place.path.clone(),
             });
         }
-        self.note_home(self.home_of_engine()?)
+        self.note_home(self.present_home()?)
     }
 
     /// From now on, these files are the original. Call it once the node has stored on disk whether they were a copy.
@@ -235,7 +239,14 @@ impl DataDirectory {
         if stopped.exists() {
             fs::remove_file(&stopped).map_err(io_error("deleting", &stopped))?;
         }
-        self.note_home(self.home_of_engine()?)
+        // A crash in between must not make the directory look like a copy.
+        self.note_home(None)?;
+        let started = self.place.path.join(STARTED_FILE);
+        let _ = fs::remove_file(&started);
+        File::create(&started)
+            .and_then(|file| file.sync_all())
+            .map_err(io_error("creating", &started))?;
+        self.note_home(self.present_home()?)
     }
 
     /// Notes that the node has stopped with all its writes on disk, so that the directory may be [moved](DataDirectory::accept_move).
@@ -259,9 +270,9 @@ impl DataDirectory {
         }
     }
 
-    fn note_home(&mut self, home: Option<Home>) -> Result<(), DirectoryError> {
+    fn note_home(&mut self, home: Option<String>) -> Result<(), DirectoryError> {
         let before = std::mem::replace(&mut self.home, home);
-        if before == home {
+        if before == self.home {
             return Ok(());
         }
         self.write_identity().inspect_err(|_| self.home = before)
@@ -459,7 +470,7 @@ impl DataDirectory {
         if let Some(copies) = self.copies {
             text += &format!("copies {copies}\n");
         }
-        if let Some(home) = self.home {
+        if let Some(home) = &self.home {
             text += &format!("home {home}\n");
         }
         let path = self.place.path.join(IDENTITY_FILE);

@@ -570,7 +570,7 @@ fn check_found(number: u64, found: &Found, options: &Options) -> Result<(), Stri
 
 /// A condition needs a strict majority of all owners, whatever its request says.
 fn effective_options(operation: &Asked, options: Options) -> Options {
-    if !operation.is_conditional() || operation.is_guarded() {
+    if !operation.is_conditional() || operation.has_etag_and_context() {
         return options;
     }
     Options {

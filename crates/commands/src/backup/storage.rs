@@ -74,7 +74,7 @@ impl Storage {
     pub(super) fn create(address: &Address) -> Result<Storage, String> {
         if let Address::Directory(path) = address {
             files::create_folders(path, 0o700).map_err(|error| format!("cannot create the directory: {error}"))?;
-            files::make_private(path).map_err(|error| error.to_string())?;
+            files::make_private(path, annulus_backup::is_file_of_backup).map_err(|error| error.to_string())?;
             remove_abandoned(path);
         }
         Storage::open(address)

@@ -87,7 +87,7 @@ const settingsView = (settings) =>
 		"Read / write": levels(settings),
 		Survives:
 			settings.survives && `the loss of ${settings.survives === "nothing" ? "no node" : `one ${settings.survives}`}`,
-		Fallbacks: settings.sloppy ? "allowed" : "not allowed",
+		Quorums: settings.sloppy ? "sloppy" : "strict",
 		Durability: settings.durability,
 		Expiry: settings.ttl ?? "never",
 		"Most siblings": !settings.consistency && settings.max_siblings,

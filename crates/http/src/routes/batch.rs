@@ -16,7 +16,7 @@ use std::{
 };
 
 use annulus_causality::{Count, revision_of};
-use annulus_coordinator::{Answer, KeyRequest, LineResult, Operation};
+use annulus_coordinator::{Answer, KeyRequest, LARGE_ANSWER_BYTES, LineResult, Operation};
 use annulus_ring::{Bucket, Key};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -31,7 +31,7 @@ use super::{buckets, kv, strong, unexpected};
 use crate::{
     activity::Phase,
     body::{RequestBody, no_room},
-    gate::{Entered, LARGE_ANSWER_BYTES},
+    gate::Entered,
     headers::{self, Session},
     idempotency::Keyed,
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},

@@ -80,8 +80,8 @@ fn founders_form_after_an_extra_one_stops() {
     world.run(2 * SECOND);
     world.cut.clear();
     world.run(5 * SECOND);
-    let text = "4 founders are in sight (n0, n1, n2 and n3), but 3 are expected: stop the extra ones, or restart them \
-                without --bootstrap-expect so that they join";
+    let text = "4 founders are in sight (n0, n1, n2 and n3), but 3 are expected: stop the extra ones until \
+                the cluster has formed";
     assert!((0..4).all(|node| world.at(node).formation_status().as_deref() == Some(text)));
     assert_eq!(said_by(&world, 0), [text]);
     world.kill(3);

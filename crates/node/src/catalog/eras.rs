@@ -52,7 +52,10 @@ impl Catalog {
         bucket: &Bucket,
         object: &'a Object,
     ) -> Cow<'a, Object> {
-        object.without_expired_in(self.eras_of(bucket), cluster.wall_millis())
+        match self.eras_of(bucket) {
+            [] => Cow::Borrowed(object),
+            eras => object.without_expired_in(eras, cluster.wall_millis_for(object)),
+        }
     }
 
     /// The same, with each expiry as a time of the present clock. This is what clients see.

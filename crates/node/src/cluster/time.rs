@@ -12,7 +12,7 @@ mod jumps;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use annulus_causality::{Instant, MAX_SKEW, Timestamp};
+use annulus_causality::{Instant, MAX_SKEW, Object, Timestamp};
 use annulus_coordinator::Failure;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Member, NodeId};
@@ -44,7 +44,8 @@ impl Cluster {
         time.last_step = now.monotonic;
         time.wall_millis = now.wall_millis;
         let own = ahead_of_monotonic(now.wall_millis, now.monotonic);
-        if time.is_outdated || own.abs_diff(time.own) > NOTICED_STEP {
+        time.was_set |= own.abs_diff(time.own) > NOTICED_STEP;
+        if time.is_outdated || time.was_set {
             time.own = own;
             let members = self.formed.iter().flat_map(|formed| formed.topology.ring().members());
             time.judge(now.monotonic, self.me, members.map(Member::id));
@@ -68,6 +69,22 @@ impl Cluster {
     /// What the clock that gave this timestamp would show now.
     pub(crate) fn wall_millis_of(&self, stamp: Timestamp) -> u64 {
         self.wall_millis().saturating_sub_signed(self.jump_since(stamp))
+    }
+
+    /// The earliest [`Cluster::wall_millis_of`] the versions of a key that expire.
+    pub(crate) fn wall_millis_for(&self, object: &Object) -> u64 {
+        let expiring = object
+            .versions()
+            .iter()
+            .filter(|(_, version)| version.expires.is_some());
+        let clocks = expiring.map(|(_, version)| self.wall_millis_of(version.modified));
+        clocks.min().unwrap_or(self.wall_millis())
+    }
+
+    /// When a `ttl` ends that begins with this timestamp. It is not early by any clock that may be right.
+    pub(crate) fn end_of(&self, stamp: Timestamp, ttl: Duration) -> u64 {
+        let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        stamp.millis.saturating_add(ttl).saturating_add(self.time.doubt)
     }
 
     /// The range of [`Cluster::wall_millis_of`]. It has one member unless the clock has jumped.
@@ -131,9 +148,10 @@ impl Cluster {
         }
     }
 
-    /// A peer sent its wall clock, in milliseconds since the Unix epoch.
-    pub(crate) fn hear_time(&mut self, peer: NodeId, wall_millis: u64) {
-        self.time.on_peer_time(self.now.monotonic, peer, wall_millis);
+    /// A peer sent its monotonic clock, and its wall clock in milliseconds since the Unix epoch.
+    pub(crate) fn hear_time(&mut self, peer: NodeId, monotonic: Instant, wall_millis: u64) {
+        self.time
+            .on_peer_time(self.now.monotonic, peer, Now { monotonic, wall_millis });
     }
 }
 

@@ -116,7 +116,7 @@ impl Cluster {
         let what = if !missing.is_empty() {
             format!(
                 "for {}; start the missing members; if some will never return, run `annulus ring remove NODE --lost`, or `annulus ring recover` \
-                 if that command says so; a directory that was only moved, after a clean stop, needs --moved at its first start",
+                 if that command says so; if the directory was only moved, after a clean stop, copy the unused original again, and start with --moved",
                 self.names_of(&missing)
             )
         } else if self.awaits_later_members() {

@@ -102,7 +102,7 @@ pub(super) fn declared_config(
     }
     let w = spec.w.unwrap_or(defaults.w);
     let r = if has_several_regions(spec.regions.as_ref()) {
-        w.seen_by(n)
+        w.cheapest_read(n)
     } else {
         defaults.r
     };

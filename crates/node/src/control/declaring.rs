@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketPatch, BucketSpec, Consistency, Failure, Level, Outcome, Patch, Reply,
+    Answer, BucketConfig, BucketPatch, BucketSpec, Consistency, Counted, Failure, Level, Outcome, Patch, Reply,
 };
 use annulus_protocol::BucketRecord;
 use annulus_ring::{Bucket, NodeId, Topology};
@@ -175,8 +175,24 @@ impl Declaring {
         let wants_several = |spec: &BucketSpec| {
             has_several_regions(spec.regions.as_ref()) && spec.consistency != Some(Consistency::Strong)
         };
+        // Earlier writes may not have reached all owners yet, so the default `r` of another `w` could miss them.
+        let is_too_weak = |w: Level| {
+            let rank = |r: Level| {
+                (r.counted() == Counted::All)
+                    .then(|| r.required(present.n))
+                    .flatten()
+                    .unwrap_or(1)
+            };
+            w != Level::LocalQuorum && rank(w.cheapest_read(present.n)) < rank(present.config.r)
+        };
         match &mut self.asked {
             Asked::Removal => Ok(None),
+            Asked::Whole(spec) if has_several && wants_several(spec) && spec.w.is_some_and(is_too_weak) => {
+                Ok(Some(BucketSpec {
+                    r: spec.r.or(Some(present.config.r)),
+                    ..spec.clone()
+                }))
+            }
             Asked::Whole(spec) if spec.w.is_some() || !wants_several(spec) => Ok(Some(spec.clone())),
             // Programs repeat their declarations.
             Asked::Whole(spec) if has_several => Ok(Some(BucketSpec {
@@ -192,11 +208,13 @@ impl Declaring {
                     return Err(unnamed_w());
                 }
                 // A default `r` follows `w`. The patch remembers that, because it is applied again after the ring has changed.
-                let follows = match present.config.r {
-                    Level::Quorum | Level::LocalQuorum => {
-                        gets_several || matches!(patch.w, Patch::Set(Level::Quorum) | Patch::Reset)
-                    }
-                    r => has_several && patch.w != Patch::Keep && r == present.config.w.seen_by(present.n),
+                let (r, w) = (present.config.r, present.config.w);
+                let follows = match patch.w {
+                    Patch::Keep => false,
+                    Patch::Set(next) if has_several => r == w.cheapest_read(present.n) && !is_too_weak(next),
+                    Patch::Reset if has_several => r == w.cheapest_read(present.n) && !is_too_weak(Level::Quorum),
+                    Patch::Set(Level::Quorum) | Patch::Reset => matches!(r, Level::Quorum | Level::LocalQuorum),
+                    Patch::Set(_) => gets_several && matches!(r, Level::Quorum | Level::LocalQuorum),
                 };
                 if follows && patch.r == Patch::Keep {
                     patch.r = Patch::Reset;

@@ -55,7 +55,7 @@ impl ControlPlane {
             clock,
             wall_millis,
         } = heartbeat;
-        control.cluster.hear_time(from, wall_millis);
+        control.cluster.hear_time(from, clock, wall_millis);
         self.membership_event(control, |membership, now, actions| {
             membership.on_heartbeat(now, from, (incarnation, clock), actions);
         });
@@ -294,7 +294,7 @@ fn compare_rings(control: &mut Control<'_>, from: NodeId, theirs: Advertised) {
 
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
-    cluster.hear_time(hello.record.id(), hello.wall.millis);
+    cluster.hear_time(hello.record.id(), hello.clock, hello.wall.millis);
     store.observe_stamp(cluster, hello.wall.last_stamp);
 }
 

@@ -169,7 +169,7 @@ impl Node {
                 control.store.hear_losses(control.cluster, from, losses);
                 confirm_epoch(control.cluster, control.store);
                 if !control.cluster.membership().has_heard_after(from, gossip.clock) {
-                    control.cluster.hear_time(from, wall_millis);
+                    control.cluster.hear_time(from, gossip.clock, wall_millis);
                 }
                 control.cluster.hear_silent(from, silent);
                 control.cluster.hear_disk_space(from, is_full);

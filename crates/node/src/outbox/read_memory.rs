@@ -5,10 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use annulus_coordinator::{Answer, Failure, LineResult, Reply};
-
-/// Less is not counted. The limit of requests bounds it well enough.
-const LARGE_BYTES: usize = 16 << 10;
+use annulus_coordinator::{Answer, Failure, LARGE_ANSWER_BYTES, LineResult, Reply};
 
 #[derive(Debug)]
 pub(crate) struct ReadMemory {
@@ -41,7 +38,7 @@ impl ReadMemory {
 
     /// `None` if the values are small. The last ones that are admitted may exceed the limit, so none is too large.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Option<Reserved>, Failure> {
-        if bytes < LARGE_BYTES {
+        if bytes < LARGE_ANSWER_BYTES {
             return Ok(None);
         }
         self.check(self.in_tasks.load(Relaxed))?;
@@ -52,17 +49,25 @@ impl ReadMemory {
 
     /// Counts a reply until the end of the round, or refuses it. The reply to a write is never refused.
     pub(crate) fn admit(&mut self, reply: &Reply) -> Result<(), Failure> {
+        let writes = |result: &LineResult| matches!(result, LineResult::Written { .. } | LineResult::Counted(_));
+        match reply {
+            Ok(Answer::Found(found)) => self.add(found.versions.iter().map(|version| version.value.len()).sum()),
+            Ok(Answer::Transacted(done)) if !done.results.iter().any(writes) => self.admit_results(&done.results),
+            _ => Ok(()),
+        }
+    }
+
+    /// The same for what a transaction has read. If it also writes, call this before it does.
+    pub(crate) fn admit_results(&mut self, results: &[LineResult]) -> Result<(), Failure> {
         let value_bytes = |result: &LineResult| match result {
-            LineResult::Found(version, _) => Some(version.value.len()),
-            LineResult::Absent | LineResult::Checked => Some(0),
-            LineResult::Written { .. } | LineResult::Counted(_) => None,
-        };
-        let bytes = match reply {
-            Ok(Answer::Found(found)) => found.versions.iter().map(|version| version.value.len()).sum(),
-            Ok(Answer::Transacted(done)) => done.results.iter().map(value_bytes).sum::<Option<_>>().unwrap_or(0),
+            LineResult::Found(version, _) => version.value.len(),
             _ => 0,
         };
-        if bytes >= LARGE_BYTES {
+        self.add(results.iter().map(value_bytes).sum())
+    }
+
+    fn add(&mut self, bytes: usize) -> Result<(), Failure> {
+        if bytes >= LARGE_ANSWER_BYTES {
             self.check(self.in_replies)?;
             self.in_replies += bytes;
         }

@@ -1,9 +1,10 @@
 //! Requests without options: reads see acknowledged writes, writes replace them, and a condition has at most one winner.
 
-use annulus_coordinator::{Condition, Failure, Level, Operation, Options, Outcome, Reply};
+use annulus_causality::{Change, ConflictPolicy, Element};
+use annulus_coordinator::{BucketSpec, Condition, Failure, Level, Operation, Options, Outcome, Reply, Request};
 use annulus_ring::NodeId;
 
-use crate::testbed::{SECOND, World, address, on_key, put, sloppy, values, write};
+use crate::testbed::{SECOND, World, address, bucket, on_key, put, sloppy, values, write};
 
 fn read(world: &mut World, node: NodeId) -> Vec<String> {
     values(&world.get(node, "k", Options::default()).unwrap())
@@ -123,6 +124,53 @@ fn a_write_replaces_a_missed_value_that_an_unfinished_delete_hides() {
 }
 
 #[test]
+fn an_empty_directory_acknowledges_no_write_that_its_original_would_hide() {
+    let mut world = with_original_directories(3);
+    let (owners, _) = world.preference("k");
+    let token = world
+        .put(owners[0], "k", "old", None, Options::default())
+        .unwrap()
+        .token;
+    [owners[1], owners[2]].into_iter().for_each(|owner| world.kill(owner));
+    world.wipe(owners[1]);
+    world.start(owners[1]);
+    world.advance(5 * SECOND);
+    assert!(
+        world
+            .put(owners[0], "k", "new", Some(&token), Options::default())
+            .is_err()
+    );
+}
+
+#[test]
+fn a_removal_removes_what_its_coordinator_has_missed() {
+    let admin = || Element::parse("admin".into()).unwrap();
+    let mut world = World::formed(3);
+    let spec = BucketSpec {
+        conflicts: Some(ConflictPolicy::Set),
+        ..BucketSpec::default()
+    };
+    world
+        .ask(world.nodes()[0], Request::DeclareBucket(bucket(), spec))
+        .unwrap();
+    let change = |world: &mut World, node, change| {
+        let operation = Operation::Change { change, token: None };
+        world
+            .ask(node, on_key("b", "k", operation, Options::default()))
+            .unwrap();
+    };
+    let (owners, _) = world.preference("k");
+    world.watch.lose.extend(["Clocks", "ClockHashes", "CatchUp"]);
+    owners[1..].iter().for_each(|other| world.cut(owners[0], *other));
+    world.advance(10 * SECOND);
+    change(&mut world, owners[1], Change::Add(admin()));
+    world.heal();
+    world.advance(3 * SECOND);
+    change(&mut world, owners[0], Change::Remove(admin()));
+    assert_eq!(read(&mut world, owners[1]), [""; 0]);
+}
+
+#[test]
 fn a_write_takes_one_round_while_all_is_well() {
     let mut world = World::formed(3);
     world.watch.sent.clear();
@@ -190,6 +238,34 @@ fn a_touch_brings_back_no_value_that_was_replaced_meanwhile() {
             assert_eq!(read(&mut world, node), left);
         }
     }
+}
+
+#[test]
+fn an_owner_withdraws_a_touch_of_a_deleted_value_without_its_coordinator() {
+    let (mut world, etag) = with_value();
+    let (owners, _) = world.preference("k");
+    with_coordinator_behind(&mut world, |world, node| {
+        world.delete(node, "k", Options::default()).unwrap();
+    });
+    world.watch.deaf = vec![(owners[0], "WriteDone"), (owners[0], "Write")];
+    let alone = Options {
+        r: Some(Level::One),
+        ..Options::default()
+    };
+    let touch = write(Some("v"), None, Some(Condition::Touched(etag)));
+    world.send(owners[0], on_key("b", "k", touch, alone));
+    assert_eq!(
+        world
+            .node(owners[0])
+            .replica()
+            .read(&address("k"))
+            .unwrap()
+            .versions()
+            .len(),
+        1
+    );
+    world.kill(owners[0]);
+    assert_eq!(read(&mut world, owners[1]), [""; 0]);
 }
 
 #[test]

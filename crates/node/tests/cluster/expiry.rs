@@ -315,3 +315,49 @@ fn a_slow_clock_shortens_no_ttl() {
     world.advance(14 * SECOND);
     assert_eq!(values(&world.get(id("n2"), "k", Options::default()).unwrap()), ["v"]);
 }
+
+#[test]
+fn one_wrong_clock_ends_no_value_early_after_a_restart() {
+    for (ahead, restarted, dead) in [20_000, -20_000].into_iter().flat_map(|ahead| {
+        [("n1", None), ("n1", Some("n3")), ("n2", Some("n3"))].map(|(restarted, dead)| (ahead, restarted, dead))
+    }) {
+        let mut world = with_ttl(3, 15 * SECOND, ConflictPolicy::Siblings);
+        world.ahead.insert(id("n1"), ahead);
+        world.advance(3 * SECOND);
+        world.put(id("n2"), "before", "v", None, Options::default()).unwrap();
+        dead.into_iter()
+            .chain([restarted])
+            .for_each(|node| world.kill(id(node)));
+        world.settings(id(restarted)).is_original = true;
+        world.start(id(restarted));
+        world.advance(4 * SECOND);
+        world.put(id("n1"), "after", "v", None, Options::default()).unwrap();
+        world.advance(10 * SECOND);
+        for node in ["n1", "n2"] {
+            let listed = world.list(id(node), "", 10).unwrap().keys.len();
+            let read =
+                ["before", "after"].map(|key| world.get(id(node), key, Options::default()).unwrap().versions.len());
+            assert_eq!(
+                (listed, read),
+                (2, [1, 1]),
+                "{ahead} ms, {restarted} restarted, {dead:?} dead, at {node}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_declaration_after_a_jump_ends_no_value() {
+    let mut world = with_ttl(1, 5 * MINUTE, ConflictPolicy::Siblings);
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
+    set_all_clocks(&mut world, 3_600_000);
+    let spec = BucketSpec {
+        conflicts: Some(ConflictPolicy::LastWriteWins),
+        ..BucketSpec::default()
+    };
+    world
+        .ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+        .unwrap();
+    world.advance(2 * MINUTE);
+    assert_eq!(values(&world.get(id("n1"), "k", Options::default()).unwrap()), ["v"]);
+}

@@ -204,7 +204,8 @@ fn a_second_region_needs_w_which_decides_r_and_what_the_bucket_survives() {
         assert_eq!((view.config.r, view.config.w, view.survives), (r, w, survives));
         world.advance(MINUTE);
         let changed = config_in(world.ask(node, patch(|patch| patch.w = Patch::Set(Level::Quorum))));
-        assert_eq!(changed.r, Level::Quorum, "after w={w}");
+        let is_stronger = matches!(r, Level::All | Level::Count(5));
+        assert_eq!(changed.r, if is_stronger { r } else { Level::Quorum }, "after w={w}");
     }
 }
 
@@ -279,6 +280,28 @@ fn levels_are_as_before_if_a_move_out_of_the_regions_is_cancelled() {
         world.start(id("n6"));
         world.advance(MINUTE);
         let config = config_at(&mut world, "n1");
-        assert_eq!((config.r, config.w), (w.seen_by(4), w));
+        assert_eq!((config.r, config.w), (w.cheapest_read(4), w));
+    }
+}
+
+#[test]
+fn a_default_r_sees_the_writes_of_the_new_w_and_of_the_one_before() {
+    let (mut world, node) = (crate::regions::two_regions(), id("n1"));
+    let regions = Patch::Set([("here".to_owned(), 2), ("there".to_owned(), 2)].into());
+    world
+        .ask(
+            node,
+            patch(|patch| (patch.regions, patch.w) = (regions, Patch::Set(Level::EachQuorum))),
+        )
+        .unwrap();
+    for (w, r) in [
+        (Level::Count(2), Level::Count(3)),
+        (Level::Quorum, Level::Quorum),
+        (Level::EachQuorum, Level::Quorum),
+        (Level::All, Level::Quorum),
+    ] {
+        world.advance(MINUTE);
+        world.ask(node, patch(|patch| patch.w = Patch::Set(w))).unwrap();
+        assert_eq!(config_at(&mut world, "n1").r, r, "{w}");
     }
 }

@@ -159,7 +159,7 @@ fn a_strict_read_fails_until_a_restarted_owner_has_caught_up_with_all_others() {
         (0, 2),
         "a missing key is reported as missing"
     );
-    world.put(owners[1], "k", "w", Some(&found.token), strict()).unwrap();
+    world.put(owners[1], "k", "w", Some(&found.token), sloppy()).unwrap();
     world.start(owners[2]);
     world.advance(5 * SECOND);
     assert_eq!(values(&world.get(owners[1], "k", strict()).unwrap()), [b"w"]);

@@ -14,7 +14,7 @@ use annulus_membership::{
 use annulus_protocol::{
     Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
     HintOffer, Inquiry, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay,
-    PeerWrite, Refusal, RegionLag, RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
+    PeerWrite, Promise, Refusal, RegionLag, RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Capacity, Key, Member, NodeId, NodeName, PartitionId, Partitions, Placement};
 use bytes::Bytes;
@@ -441,7 +441,7 @@ fn peer_write(hint_for: Option<NodeId>) -> PeerWrite {
         abridged: hint_for.is_none().then(|| Abridged::of(&delta().object).into()),
         inquiry: hint_for.is_none().then(|| Inquiry {
             read: Asks::Object { r: 2 },
-            checked: delta().object.dots().collect(),
+            promise: Promise::OnlyWinner(delta().object.dots().collect()),
         }),
     }
 }

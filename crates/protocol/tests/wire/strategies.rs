@@ -13,8 +13,8 @@ use annulus_coordinator::{
 use annulus_membership::Witnessed;
 use annulus_protocol::{
     BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer,
-    Inquiry, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Refusal, RequestId,
-    StreamWant, Testimony, Want, WireKey, WriteIdentity,
+    Inquiry, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Promise, Refusal,
+    RequestId, StreamWant, Testimony, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Key, MAX_PARTITIONS, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -499,7 +499,13 @@ pub(crate) fn result<T: Clone + std::fmt::Debug>(
 }
 
 fn peer_write() -> impl Strategy<Value = PeerWrite> {
-    let inquiry = (crate::reads::asks(), vec(dot(), 0..3)).prop_map(|(read, checked)| Inquiry { read, checked });
+    let promise = prop_oneof![
+        Just(Promise::IsSeen),
+        Just(Promise::ReplacesEarlier),
+        vec(dot(), 0..3).prop_map(Promise::OnlyWinner),
+        vec(dot(), 0..3).prop_map(Promise::Touches),
+    ];
+    let inquiry = (crate::reads::asks(), promise).prop_map(|(read, promise)| Inquiry { read, promise });
     let stored = (delta(), option::of(object()), option::of(inquiry));
     (number(), instant(), number(), durability(), option::of(node()), stored).prop_map(
         |(request, deadline, epoch, durability, hint_for, (delta, whole, inquiry))| PeerWrite {

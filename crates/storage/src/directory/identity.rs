@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-use super::{DirectoryError, FORMAT_VERSION, Home, IDENTITY_FILE, OLDEST_TO_START, io_error};
+use super::{DirectoryError, FORMAT_VERSION, IDENTITY_FILE, OLDEST_TO_START, io_error};
 
 /// The identity file: one "name value" per line. Unknown names are ignored, as newer versions may add some.
 #[derive(Debug)]
@@ -12,7 +12,7 @@ pub(crate) struct Identity {
     pub(crate) node: String,
     pub(crate) cluster: Option<String>,
     pub(super) copies: Option<u8>,
-    pub(super) home: Option<Home>,
+    pub(super) home: Option<String>,
 }
 
 impl Identity {
@@ -67,7 +67,7 @@ impl Identity {
             node,
             cluster: field("cluster"),
             copies: field("copies").and_then(|copies| copies.parse().ok()),
-            home: field("home").and_then(|home| Home::parse(&home)),
+            home: field("home"),
         })
     }
 }

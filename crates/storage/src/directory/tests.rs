@@ -191,6 +191,9 @@ fn a_copy_is_noticed_until_a_node_has_run_with_it() {
     drop(original);
     fs::rename(path("original"), path("renamed")).unwrap();
     assert_ne!(open("renamed").provenance().unwrap(), Provenance::Copy);
+    // An archive was unpacked into the same directories.
+    fs::rename(path("running").join("STARTED"), path("renamed").join("STARTED")).unwrap();
+    assert_eq!(open("renamed").provenance().unwrap(), Provenance::Copy);
 
     let mut running = open("running");
     assert!(matches!(running.accept_move(), Err(DirectoryError::NotStopped { .. })));

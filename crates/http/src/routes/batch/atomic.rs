@@ -55,10 +55,22 @@ pub(super) async fn run<S: Service>(
     let first = |is_wanted: fn(&Action) -> bool| transaction.lines.iter().position(|line| is_wanted(&line.action));
     let first_put = first(|action| matches!(action, Action::Put(_)));
     let first_increment = first(|action| matches!(action, Action::Increment(_)));
+    let writes = transaction.writes();
+    if writes && first(|action| matches!(action, Action::Get)).is_some() {
+        server.gate.check_unsent()?;
+    }
     let reply = connection.ask(Request::Transaction(Box::new(transaction))).await;
     match (reply, refusal) {
         (Ok(Answer::Transacted(transacted)), _) if transacted.results.len() == lines.len() => {
             let mut response = results(&transacted, &bucket, lines.iter().map(|(key, _)| key));
+            if let Body::Full(answer) = response.body_mut() {
+                let unsent = std::mem::take(answer);
+                *answer = if writes {
+                    server.gate.unsent_anyway(unsent)
+                } else {
+                    server.gate.unsent(unsent)?
+                };
+            }
             session.echo(response.headers_mut());
             Ok(response)
         }

@@ -25,6 +25,12 @@ pub(super) const NOTICED_STEP: u64 = 100;
 #[derive(Debug)]
 pub(crate) struct ClusterTime {
     pub(super) peers: BTreeMap<NodeId, i64>,
+    /// How far each peer's wall clock is ahead of its own monotonic one. That changes only if the clock is set.
+    settings: BTreeMap<NodeId, i64>,
+    /// Whether a clock was set since the last verdict. If not, another time is only a better estimate, or this machine was suspended.
+    pub(super) was_set: bool,
+    /// How much later than the time in use the right one may be, because too few clocks are known.
+    pub(super) doubt: u64,
     pub(super) own: i64,
     /// This machine's uncorrected wall clock at the last input.
     pub(super) wall_millis: u64,
@@ -50,16 +56,22 @@ enum Verdict {
         majority: i64,
     },
     /// No majority agrees: this node has heard from too few members since its start, or their clocks differ.
-    Unknown,
+    Unknown {
+        /// The earliest time that may be right. `None` unless it knows the clocks of a majority.
+        earliest: Option<i64>,
+    },
 }
 
 impl ClusterTime {
     pub(crate) fn starting(now: Now) -> ClusterTime {
         ClusterTime {
             peers: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            was_set: false,
+            doubt: 0,
             own: ahead_of_monotonic(now.wall_millis, now.monotonic),
             wall_millis: now.wall_millis,
-            verdict: Verdict::Unknown,
+            verdict: Verdict::Unknown { earliest: None },
             agreed: None,
             jumps: Jumps::default(),
             is_outdated: true,
@@ -69,22 +81,27 @@ impl ClusterTime {
         }
     }
 
-    /// A peer sent its wall clock, in milliseconds since the Unix epoch.
-    pub(super) fn on_peer_time(&mut self, now: Instant, peer: NodeId, wall_millis: u64) {
-        let told = ahead_of_monotonic(wall_millis, now);
+    /// A peer sent its clocks.
+    pub(super) fn on_peer_time(&mut self, now: Instant, peer: NodeId, theirs: Now) {
+        let told = ahead_of_monotonic(theirs.wall_millis, now);
+        let setting = ahead_of_monotonic(theirs.wall_millis, theirs.monotonic);
+        let last_setting = self.settings.entry(peer).or_insert(setting);
         let is_new = !self.peers.contains_key(&peer);
         let known = self.peers.entry(peer).or_insert(told);
         if now < self.reads_until {
             return;
         }
+        let was_set = std::mem::replace(last_setting, setting).abs_diff(setting) > NOTICED_STEP;
         let before = *known;
         let behind = known.saturating_sub(told);
         *known = match behind {
             // A slow message makes the peer's clock look behind. So the stored clock goes back only a little at a time.
-            1..=TOLERANCE => known.saturating_sub(behind / 64),
+            1..=TOLERANCE if !was_set => known.saturating_sub(behind / 64),
             _ => told,
         };
-        self.is_outdated |= is_new || known.abs_diff(before) > NOTICED_STEP;
+        let has_moved = known.abs_diff(before) > NOTICED_STEP;
+        self.is_outdated |= is_new || has_moved;
+        self.was_set |= was_set && has_moved;
     }
 
     /// The members have changed, and perhaps the majority with them.
@@ -109,7 +126,12 @@ impl ClusterTime {
 
     /// Whether a majority of the members agrees on the time.
     pub(crate) fn is_known(&self) -> bool {
-        self.verdict != Verdict::Unknown
+        !matches!(self.verdict, Verdict::Unknown { .. })
+    }
+
+    /// Whether one has done so since this node started.
+    pub(crate) fn has_agreed(&self) -> bool {
+        self.agreed.is_some()
     }
 
     /// The correction that is added to this node's clock, in milliseconds.
@@ -122,7 +144,10 @@ impl ClusterTime {
         match self.verdict {
             Verdict::Right => None,
             Verdict::Wrong { majority } => Some(majority),
-            Verdict::Unknown => self.agreed.filter(|agreed| agreed.abs_diff(self.own) > ACCURACY),
+            Verdict::Unknown { earliest } => self
+                .agreed
+                .or(earliest)
+                .filter(|clock| clock.abs_diff(self.own) > ACCURACY),
         }
     }
 
@@ -143,18 +168,30 @@ impl ClusterTime {
         let has_own =
             |group: &[i64]| group[majority - 1].max(self.own).saturating_sub(group[0].min(self.own)) <= TOLERANCE;
         let agreeing = || clocks.windows(majority).filter(|group| spread(group) <= TOLERANCE);
-        // Every majority of the clocks contains the middle one.
-        self.verdict = match agreeing().next().map(|_| clocks[clocks.len() / 2]) {
-            Some(middle) if middle.abs_diff(self.own) <= ACCURACY && agreeing().any(has_own) => Verdict::Right,
+        // Most clocks are right, so the right time is between these two. If all clocks are known, they are the middle ones.
+        let bounds = clocks
+            .len()
+            .checked_sub(majority)
+            .map(|first| (clocks[first], clocks[majority - 1]));
+        let earliest = bounds.map(|(earliest, _)| earliest);
+        self.doubt = bounds
+            .map(|(earliest, latest)| latest.abs_diff(earliest))
+            .filter(|doubt| *doubt > ACCURACY)
+            .map_or(0, |doubt| doubt.min(2 * TOLERANCE.unsigned_abs()));
+        self.verdict = match agreeing().next().and(earliest) {
+            Some(earliest) if earliest.abs_diff(self.own) <= ACCURACY && agreeing().any(has_own) => Verdict::Right,
             Some(majority) => Verdict::Wrong { majority },
-            None => Verdict::Unknown,
+            None => Verdict::Unknown { earliest },
         };
+        let had_agreed = self.has_agreed();
         let used = self.replacement().unwrap_or(self.own);
         if self.is_known() {
             self.agreed = Some(used);
         }
-        if self.agreed.is_some() {
+        if std::mem::take(&mut self.was_set) && had_agreed {
             self.jumps.follow(now, used);
+        } else {
+            self.jumps.correct(used);
         }
         self.is_outdated = false;
     }
@@ -174,7 +211,32 @@ fn monotonic_millis(now: Instant) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn only_clocks_that_were_set_have_jumped() {
+        const NOON: u64 = 1_800_000_000_000;
+        let at = |seconds, wall_seconds: u64| Now {
+            monotonic: Instant::ZERO + Duration::from_secs(seconds),
+            wall_millis: NOON + 1000 * wall_seconds,
+        };
+        // In the second case, this machine was suspended for a minute.
+        for (later, jump) in [(at(1, 61), 60_000), (at(61, 61), 0)] {
+            let mut time = ClusterTime::starting(at(0, 0));
+            for (now, theirs) in [(at(0, 0).monotonic, at(0, 0)), (at(1, 0).monotonic, later)] {
+                for peer in [2, 3] {
+                    time.on_peer_time(now, NodeId(peer), theirs);
+                    time.judge(now, NodeId(1), (1..=3).map(NodeId));
+                }
+            }
+            assert_eq!(
+                (time.correction(), time.jumps.since(at(1, 0).monotonic, NOON)),
+                (60_000, jump)
+            );
+        }
+    }
 
     #[test]
     fn a_node_outside_the_ring_is_judged_by_a_majority_of_the_members() {
@@ -184,18 +246,11 @@ mod tests {
             (-20_000, Verdict::Wrong { majority: 0 }),
             (TOLERANCE + 1, Verdict::Wrong { majority: 0 }),
         ] {
-            let mut time = ClusterTime {
-                peers: (1..=3).map(|peer| (NodeId(peer), 0)).collect(),
-                own,
+            let mut time = ClusterTime::starting(Now {
+                monotonic: Instant::ZERO,
                 wall_millis: 0,
-                verdict: Verdict::Unknown,
-                agreed: None,
-                jumps: Jumps::default(),
-                is_outdated: true,
-                last_step: Instant::ZERO,
-                reads_until: Instant::ZERO,
-                pause: None,
-            };
+            });
+            (time.peers, time.own) = ((1..=3).map(|peer| (NodeId(peer), 0)).collect(), own);
             time.judge(Instant::ZERO, NodeId(9), (1..=3).map(NodeId));
             assert_eq!(time.verdict, expected, "{own} ms ahead");
         }

@@ -24,12 +24,21 @@ struct Stretch {
 #[derive(Debug, Default)]
 pub(super) struct Jumps {
     former: Vec<Stretch>,
-    /// The offset of the present clock, and its first timestamp. `None` until a majority has agreed on the time.
+    /// The offset of the present clock, and its first timestamp. `None` at the start.
     present: Option<(i64, u64)>,
 }
 
 impl Jumps {
-    /// A majority agrees on a clock with this offset.
+    /// The clock has not jumped, but this node has learned that it has this offset.
+    pub(super) fn correct(&mut self, agreed: i64) {
+        let (offset, _) = self.present.get_or_insert((agreed, 0));
+        let error = agreed.saturating_sub(std::mem::replace(offset, agreed));
+        for stretch in &mut self.former {
+            stretch.offset = stretch.offset.saturating_add(error);
+        }
+    }
+
+    /// A clock was set, and the majority's now has this offset.
     pub(super) fn follow(&mut self, now: Instant, agreed: i64) {
         let (offset, first) = *self.present.get_or_insert((agreed, 0));
         if offset.abs_diff(agreed) <= MAX_CLOCK_STEP {

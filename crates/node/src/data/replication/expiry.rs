@@ -164,9 +164,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &Req
         }
     };
     let bytes = known.value_bytes();
-    let expiring_versions = known.versions().iter().filter(|(_, version)| version.expires.is_some());
-    let clocks = expiring_versions.map(|(_, version)| cluster.wall_millis_of(version.modified));
-    let at = clocks.min().unwrap_or(cluster.wall_millis()).saturating_sub(ago);
+    let at = cluster.wall_millis_for(&known).saturating_sub(ago);
     let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
     let at = match cx.catalog.links().time_of_sources(&address.bucket) {
         Some(theirs) if is_foreign => at.min(theirs.saturating_sub(margin(cluster))),

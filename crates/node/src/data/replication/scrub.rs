@@ -177,7 +177,7 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
     })?;
     cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
     let mut is_mended = rewrite_endangered(cx);
-    // A node that was declared lost still has data of partitions that now belong to others. These cannot recover.
+    // A node may still have data of partitions that now belong to others. These cannot recover.
     for partition in scrubbed.damaged.iter().filter(|partition| cluster.holds(**partition)) {
         let error = "the stored data does not match its fingerprints";
         cx.store.on_damaged_record(cluster, cx.outbox, *partition, &error);

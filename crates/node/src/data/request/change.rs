@@ -13,7 +13,7 @@ use annulus_causality::{
 };
 use annulus_coordinator::{Failure, Mode, ReadRound, is_forever};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind};
+use annulus_protocol::{Delta, DeltaKind, Promise};
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -25,7 +25,6 @@ use crate::data::request::key::has_what_was_forgotten;
 use crate::data::request::options::{Expiry, ResolvedOptions};
 use crate::data::request::read::{NewRead, Then, etag_of};
 use crate::data::request::sending::AbridgedChange;
-use crate::data::request::testimony::Promise;
 use crate::data::request::write::{PreparedWrite, WritePlan, known_of_key, plan_write, stamp_write};
 use crate::data::store::Store;
 use crate::requester::Requester;
@@ -95,7 +94,12 @@ impl Requests {
         let is_reset = change.change.must_read_first() && options.policy == ConflictPolicy::Counter;
         // A fallback knows only its hints. It must not acknowledge that it has removed nothing.
         let is_blind = !plan.who.is_owner() && change.context.is_none() && known.has_nothing_to_remove(&change.change);
-        let must_read = change.change.must_read_first() || (change.change.replaces_seen() && lacks_seen) || is_blind;
+        // Like a `DELETE`, it removes all that was acknowledged before.
+        let removes_all = change.change.is_removal()
+            && change.context.is_none()
+            && options.has_majority_in_scope(cluster, address.partition);
+        let must_read =
+            change.change.must_read_first() || (change.change.replaces_seen() && lacks_seen) || is_blind || removes_all;
         if change.found.is_none() && must_read {
             // Fewer answers might miss what the client has seen. Then the operation would replace nothing.
             let quorum = u8::try_from(plan.who.owners.len() / 2 + 1).unwrap_or(u8::MAX);

@@ -6,13 +6,14 @@
 //! - A conditional write fails. It stays stored, because it may have replaced the only other copy of a value.
 //! - A touch is withdrawn if it has brought a value back.
 
-use annulus_causality::{CausalContext, ConflictPolicy, Instant, Object, Timestamp, Version};
+use annulus_causality::{CausalContext, ConflictPolicy, Instant, Object, Timestamp};
 use annulus_coordinator::{Failure, KeyRequest, NewValue, Operation, Outcome, Reply};
 use annulus_mutants::{Mutant, planted};
+use annulus_protocol::Promise;
 use annulus_ring::NodeId;
 
 use crate::data::request::options::ResolvedOptions;
-use crate::data::request::testimony::{Hearing, Promise, has_replaced};
+use crate::data::request::testimony::{Hearing, is_revived_in, own_version};
 use crate::data::request::write::{NewWrite, PreparedWrite, WriteWork};
 use crate::data::request::{Behaviour, Requests};
 use crate::data::{Context, DataPath};
@@ -55,19 +56,16 @@ impl Hearing {
     pub(super) fn is_promise_kept(&self, write: &PreparedWrite) -> bool {
         match &self.promise {
             _ if self.missed.is_empty() => true,
+            Promise::IsSeen => true,
             Promise::ReplacesEarlier => {
                 planted(Mutant::MissedVersionStays)
-                    || (planted(Mutant::DeletesOnlyKnown) && own_version(write).is_none())
+                    || (planted(Mutant::DeletesOnlyKnown) && own_version(&write.delta).is_none())
             }
             Promise::OnlyWinner(_) => planted(Mutant::SecondWinner),
-            Promise::Touches(checked) => {
-                let is_same =
-                    |(_, version): &(_, Version)| own_version(write).is_some_and(|own| own.same_content(version));
-                let was_touched = |object: &Object| object.versions().iter().any(is_same);
-                self.missed
-                    .iter()
-                    .all(|object| !has_replaced(object, checked) || was_touched(object))
-            }
+            Promise::Touches(checked) => !self
+                .missed
+                .iter()
+                .any(|object| is_revived_in(object, &write.delta, checked)),
         }
     }
 }
@@ -108,7 +106,7 @@ impl Requests {
         };
         match hearing.promise {
             Promise::ReplacesEarlier if !write.is_forwarded => {
-                let value = own_version(write).map(|version| NewValue {
+                let value = own_version(&write.delta).map(|version| NewValue {
                     value: version.value.clone(),
                     content_type: version.content_type.clone(),
                     meta: version.meta.clone(),
@@ -116,7 +114,7 @@ impl Requests {
                 let requester = self.await_second(cx, requester, options.deadline, None);
                 self.start_write(cx, requester, second(value, all.context().clone(), *options));
             }
-            Promise::ReplacesEarlier | Promise::OnlyWinner(_) => self.reply(cx, requester, contended),
+            Promise::IsSeen | Promise::ReplacesEarlier | Promise::OnlyWinner(_) => self.reply(cx, requester, contended),
             Promise::Touches(_) => {
                 let options = ResolvedOptions {
                     policy: ConflictPolicy::Siblings,
@@ -160,12 +158,4 @@ impl Requests {
         self.tasks.keep(task);
         Requester::Task(id, 0)
     }
-}
-
-/// The version that a write has added. `None` for a delete.
-fn own_version(write: &PreparedWrite) -> Option<&Version> {
-    let mut versions = write.delta.object.versions().iter();
-    versions
-        .find(|(dot, _)| write.delta.dots.contains(*dot))
-        .map(|(_, version)| version)
 }

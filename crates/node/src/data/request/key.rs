@@ -7,6 +7,7 @@ use std::time::Duration;
 use annulus_causality::{ConflictPolicy, Instant};
 use annulus_coordinator::{BucketConfig, Condition, Counted, Failure, KeyRequest, Mode, Operation, Options};
 use annulus_mutants::{Mutant, planted};
+use annulus_protocol::Promise;
 use annulus_ring::{Address, Bucket, NodeId, PartitionId};
 
 use crate::catalog::Catalog;
@@ -23,7 +24,6 @@ use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
 use crate::data::request::options::{Regional, ResolvedOptions};
 use crate::data::request::read::{NewRead, Then};
-use crate::data::request::testimony::Promise;
 use crate::data::request::write::NewWrite;
 use crate::data::store::Store;
 use crate::requester::Requester;
@@ -86,7 +86,7 @@ impl Requests {
         check_levels(cluster, &request.bucket, &config, &request.options)?;
         let mut options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
         if request.operation.is_conditional()
-            && !request.operation.is_guarded()
+            && !request.operation.has_etag_and_context()
             && !options.has_majority(cluster, address.partition)
         {
             ask_majority(cluster, address.partition, options, &mut request.options);
@@ -288,7 +288,7 @@ impl Requests {
                 let context = token.map(|token| cluster.open_token(&address, &token)).transpose()?;
                 let is_blind = context.is_none() && condition.is_none() && !options.policy.is_typed();
                 let write = NewWrite {
-                    promise: (is_blind && options.has_counted_majority(cluster, address.partition))
+                    promise: (is_blind && options.has_majority_in_scope(cluster, address.partition))
                         .then_some(Promise::ReplacesEarlier),
                     address,
                     value,

@@ -117,7 +117,7 @@ impl ResolvedOptions {
     }
 
     /// Whether the owners that acknowledge a write are a majority of those that its level counts.
-    pub(super) fn has_counted_majority(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+    pub(super) fn has_majority_in_scope(&self, cluster: &Cluster, partition: PartitionId) -> bool {
         let is_majority = match self.w_level {
             Level::One | Level::Count(_) => 2 * usize::from(self.w) > cluster.owner_count(partition),
             Level::Quorum | Level::All | Level::LocalQuorum | Level::EachQuorum => true,
@@ -130,7 +130,7 @@ impl ResolvedOptions {
         let is_only_region = || {
             usize::from(cluster.counted_owners(partition, self.near, Counted::Region)) == cluster.owner_count(partition)
         };
-        self.has_counted_majority(cluster, partition) && (self.w_level != Level::LocalQuorum || is_only_region())
+        self.has_majority_in_scope(cluster, partition) && (self.w_level != Level::LocalQuorum || is_only_region())
     }
 
     /// Whether another region may answer a read if the nearest one cannot.

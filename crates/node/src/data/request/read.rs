@@ -8,7 +8,7 @@ use annulus_coordinator::{
     ReadVerdict, Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Refusal};
+use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
 use annulus_storage::Sender;
 
@@ -22,7 +22,6 @@ use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::merge::NewMerge;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::session::Pause;
-use crate::data::request::testimony::Promise;
 use crate::data::request::write::NewWrite;
 use crate::data::request::{Behaviour, Requests};
 use crate::data::{Context, DataPath};
@@ -548,6 +547,9 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
 fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
     let cluster = cx.cluster;
     let merged = work.round.merged();
+    if merged.first_expiry().is_some() && !cluster.time().has_agreed() {
+        cluster.check_time()?;
+    }
     let live = cx.catalog.as_read(cluster, &work.address.bucket, merged);
     let versions = live.shown(cluster.wall_millis(), work.options.policy);
     let lineage = if work.options.policy == ConflictPolicy::Counter {

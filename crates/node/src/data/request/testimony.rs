@@ -1,39 +1,21 @@
 //! Finds the writes that a coordinator has missed, without a further round trip: the owners say so when they acknowledge.
 //!
-//! Any two majorities share an owner. So one of a majority of *witnesses* has each write that a majority had acknowledged before. And of two
+//! Any two majorities share an owner. So if a majority of *witnesses* answers, one of them has each earlier acknowledged write. And of two
 //! conditional writes, one reaches such an owner after the other. A witness is an owner that would count in a read.
 
-use annulus_causality::{Dot, Object};
+use std::sync::Arc;
+
+use annulus_causality::{CausalContext, ConflictPolicy, Dot, Object, Version};
 use annulus_coordinator::{Counted, Failure, PerOwner, Verdict};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, Inquiry, Testimony};
+use annulus_protocol::{Asks, Delta, DeltaKind, Inquiry, Promise, Testimony};
 use annulus_ring::{Address, NodeId};
 
 use crate::cluster::regions::majority;
 use crate::data::Context;
-use crate::data::participants::RequestNodes;
+use crate::data::participants::{RequestNodes, all_owners};
 use crate::data::request::peer_read::quorum_of;
-
-/// What a write promises beyond being stored. [`contention`](super::contention) has what happens if it has missed another write.
-#[derive(Clone, Debug)]
-pub(crate) enum Promise {
-    /// It has no context, and replaces every write that was acknowledged before it began.
-    ReplacesEarlier,
-    /// It has a condition, which holds for these versions. No other conditional write replaces them too.
-    OnlyWinner(Vec<Dot>),
-    /// It changes only the expiry of these versions, and does not bring them back if another write has replaced them.
-    Touches(Vec<Dot>),
-}
-
-impl Promise {
-    /// The versions that no other write may have replaced.
-    pub(super) fn checked(&self) -> &[Dot] {
-        match self {
-            Promise::ReplacesEarlier => &[],
-            Promise::OnlyWinner(checked) | Promise::Touches(checked) => checked,
-        }
-    }
-}
+use crate::data::request::read::send_unasked;
 
 /// What the owners have said about one write.
 #[derive(Debug)]
@@ -76,7 +58,7 @@ impl Hearing {
     pub(super) fn inquiry(&self) -> Inquiry {
         Inquiry {
             read: self.read,
-            checked: self.promise.checked().to_vec(),
+            promise: self.promise.clone(),
         }
     }
 
@@ -108,14 +90,25 @@ pub(super) fn store_and_testify(
     delta: Delta,
     inquiry: Option<Inquiry>,
 ) -> Result<Testimony, Failure> {
-    let Some(Inquiry { read, checked }) = inquiry else {
+    let Some(Inquiry { read, promise }) = inquiry else {
         cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
         return Ok(Testimony::default());
     };
     let mut is_witness = quorum_of(read).is_some_and(|quorum| is_witness(cx, address, quorum));
+    let checked = match &promise {
+        Promise::IsSeen => {
+            cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+            return Ok(Testimony {
+                is_witness,
+                missed: None,
+            });
+        }
+        Promise::ReplacesEarlier => &[][..],
+        Promise::OnlyWinner(checked) | Promise::Touches(checked) => checked,
+    };
     let before = (!checked.is_empty()).then(|| stored(cx, address)).transpose()?;
     // A delete leaves no version. Only the absence of what it has replaced shows it.
-    let mut was_replaced = before.as_ref().is_some_and(|before| has_replaced(before, &checked));
+    let mut was_replaced = before.as_ref().is_some_and(|before| has_replaced(before, checked));
     if before
         .as_ref()
         .is_some_and(|before| delta.dots.is_subset(before.context()))
@@ -130,7 +123,13 @@ pub(super) fn store_and_testify(
             .replica
             .has_logged_beyond(address, delta.object.context(), &delta.dots)
         && !planted(Mutant::DeleteHidesMissed);
+    let is_touch = matches!(promise, Promise::Touches(_));
+    let revives = |before: &&Object| is_touch && is_witness && is_revived_in(before, &delta, checked);
+    let revived = before.as_ref().filter(revives).map(|_| delta.dots.clone());
     let applied = cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+    if let Some(revived) = revived {
+        withdraw(cx, address, &revived)?;
+    }
     let missed = if was_replaced || had_others || applied.has_others {
         Some(Box::new(before.map_or_else(|| stored(cx, address), Ok)?))
     } else {
@@ -139,8 +138,38 @@ pub(super) fn store_and_testify(
     Ok(Testimony { is_witness, missed })
 }
 
+/// Deletes a touch at once. Until its coordinator has done that, the next touch would take it for the value that is still there.
+fn withdraw(cx: &mut Context<'_>, address: &Address, touch: &CausalContext) -> Result<(), Failure> {
+    let (cluster, known) = (cx.cluster, stored(cx, address)?);
+    let dot = cx.store.replica.next_dot(address.partition, cluster.actor());
+    let delta = Delta {
+        at: cx.store.wire(cluster, address),
+        dots: [dot].into_iter().collect(),
+        object: known.write(dot, None, Some(touch), ConflictPolicy::Siblings),
+        kind: DeltaKind::Write,
+    };
+    cx.store.apply_delta(cluster, cx.outbox, address, delta.clone())?;
+    let owners = all_owners(cluster, cx.store, address).live_owners().collect();
+    send_unasked(cluster, cx.outbox, owners, &Arc::new(delta));
+    Ok(())
+}
+
+/// Whether a touch brings back a value that is gone from this object. It does not if only another touch has replaced the `checked` versions.
+pub(super) fn is_revived_in(object: &Object, touch: &Delta, checked: &[Dot]) -> bool {
+    let is_same = |(_, version): &(_, Version)| own_version(touch).is_some_and(|own| own.same_content(version));
+    has_replaced(object, checked) && !object.versions().iter().any(is_same)
+}
+
+/// The version that a write has added. `None` for a delete.
+pub(super) fn own_version(write: &Delta) -> Option<&Version> {
+    let mut versions = write.object.versions().iter();
+    versions
+        .find(|(dot, _)| write.dots.contains(*dot))
+        .map(|(_, version)| version)
+}
+
 /// Whether some write has replaced or deleted one of these versions.
-pub(super) fn has_replaced(object: &Object, versions: &[Dot]) -> bool {
+fn has_replaced(object: &Object, versions: &[Dot]) -> bool {
     let is_live = |dot: &Dot| object.versions().binary_search_by_key(dot, |(live, _)| *live).is_ok();
     versions
         .iter()

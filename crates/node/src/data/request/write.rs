@@ -10,7 +10,7 @@ use annulus_coordinator::{
     Answer, Durability, Failure, Mode, NewValue, Outcome, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, Testimony, WriteIdentity};
+use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, Promise, Testimony, WriteIdentity};
 use annulus_ring::{Address, Layout, NodeId};
 use annulus_sorting::Order as _;
 
@@ -24,7 +24,7 @@ use crate::data::request::forwarded::{ForwardedWrite, Replaces};
 use crate::data::request::options::{Expiry, ResolvedOptions};
 use crate::data::request::read::etag_of;
 use crate::data::request::sending::{AbridgedChange, run_write_steps};
-use crate::data::request::testimony::{Hearing, Promise};
+use crate::data::request::testimony::Hearing;
 use crate::data::request::{Behaviour, Requests, session};
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
@@ -200,11 +200,17 @@ impl Requests {
             }
         }
         let placement = write.address.partition.placement;
-        let hearing = write.promise.take().map(|promise| {
+        let least = || {
+            options
+                .has_majority_in_scope(cx.cluster, write.address.partition)
+                .then_some(Promise::IsSeen)
+        };
+        let hearing = write.promise.take().or_else(least).map(|promise| {
+            let is_exclusive = promise != Promise::IsSeen && !options.policy.is_typed();
             let mut hearing = Hearing::new(cx, &write.address, &who, options.w_level.counted(), promise);
             // After a failover, a write may leave versions that its coordinator knows.
             let Delta { object, dots, .. } = &*write.delta;
-            if !options.policy.is_typed() && object.dots().any(|dot| !dots.contains(dot)) {
+            if is_exclusive && object.dots().any(|dot| !dots.contains(dot)) {
                 hearing.missed.push(object.clone());
             }
             hearing
@@ -478,9 +484,7 @@ fn delete_counter(
 pub(super) fn stamp_write(cluster: &Cluster, store: &mut Store, expiry: Option<Expiry>) -> (Timestamp, Option<u64>) {
     let modified = store.clock.now(cluster.wall_millis());
     let expires = expiry.map(|expiry| match expiry {
-        Expiry::After(ttl) => modified
-            .millis
-            .saturating_add(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+        Expiry::After(ttl) => cluster.end_of(modified, ttl),
         Expiry::At(time) => time,
     });
     (modified, expires)

@@ -292,7 +292,7 @@ impl Store {
     /// The number of its partitions that this node does not serve yet, because it has restarted or the ring has changed. It refuses even sloppy
     /// writes for them, or it reaches all their owners and does not count in reads yet.
     pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
-        let will_count = |partition: PartitionId| {
+        let does_not_count_yet = |partition: PartitionId| {
             let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
             !partition.placement.is_strong()
                 && !cluster.is_regional(partition.placement)
@@ -300,7 +300,8 @@ impl Store {
                 && reaches_all_owners(cluster, partition)
         };
         let refuses = |partition| {
-            cluster.owns(partition) && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || will_count(partition))
+            cluster.owns(partition)
+                && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || does_not_count_yet(partition))
         };
         self.confirmation
             .unconfirmed

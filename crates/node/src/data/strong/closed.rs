@@ -178,7 +178,7 @@ impl Groups {
             )
         } else if self.is_orphaned(cluster, group) {
             "this node reaches no leader for the key; if most of its copies were lost or restored, it stays closed until `annulus ring recover \
-             --accept-loss`; `annulus status` shows that; directories that were only moved need --moved at their first start"
+             --accept-loss`; `annulus status` shows that; if directories were only moved, copy the unused originals again, and start with --moved"
                 .to_owned()
         } else {
             "the copies of the key are electing a leader; try again".to_owned()

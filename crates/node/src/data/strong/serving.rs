@@ -300,6 +300,11 @@ impl Serving<'_> {
             wall_millis: self.timer.wall_millis(now),
         };
         let mut verdict = judge.judge(transaction, &stored);
+        if let Told::Transacted(done) = &verdict.told
+            && !verdict.writes.is_empty()
+        {
+            cx.outbox.read_memory.admit_results(&done.results)?;
+        }
         let Some((key, idempotency)) = once else {
             return Ok((verdict, 0));
         };

@@ -42,7 +42,7 @@ impl Held {
         } else {
             self.replica.is_replaced(member)
         };
-        // A node that was declared lost may return, but it has deleted its replicas then.
+        // A node that was declared lost returns only with an empty directory.
         cluster.is_reachable(node) && !cluster.is_lost(node) && cluster.is_holder_of_group(node, self.group) && !is_gone
     }
 
