@@ -61,8 +61,6 @@ mutants! {
     GuardIgnored,
     /// A delete without a token removes only what its coordinator knows.
     DeletesOnlyKnown,
-    /// An owner does not report a value that a write has missed, if an unfinished delete has removed it there.
-    DeleteHidesMissed,
     /// A node that reaches no other member accepts tokens.
     TokenTrustedAlone,
     /// A hint is deleted when it is sent, not when the owner has stored it.

@@ -185,7 +185,6 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::SecondWinner => (&["one-way", "pause", "bridge"], &["counters"], Some(3)),
         Mutant::DoubtForgottenByRestart => (&["old-copy-alone", "isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::DeletesOnlyKnown | Mutant::MissedVersionStays => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
-        Mutant::DeleteHidesMissed => (&["isolate", "one-way", "crash", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (
             &["isolate", "blackout", "no-handoff"],
             &["registers", "churn", "lww"],

@@ -1,6 +1,7 @@
 //! Runs a plan: forms a cluster, starts clients and faults, heals all faults, and checks every promise.
 
 mod backup;
+mod forming;
 mod quiet;
 mod strong;
 mod verdict;
@@ -191,28 +192,6 @@ impl Run<'_> {
     }
 
     // Stages.
-
-    fn form(&mut self) -> Stage {
-        self.wait_until(FORMS_WITHIN, "the cluster forms", |run| {
-            if run.plan.has_init {
-                // The operator may reach another node with each attempt.
-                let (founders, attempt) = (run.world.founders, run.world.now / (100 * MILLISECOND));
-                run.world.operate(attempt as usize % founders, Request::Init(founders));
-            }
-            run.are_ready(run.world.founders)
-        })?;
-        for node in self.world.founders..self.world.count() {
-            self.world.start(node);
-        }
-        self.wait_until(FORMS_WITHIN, "the other nodes join", |run| {
-            run.are_ready(run.world.count())
-        })
-    }
-
-    /// Whether the first `count` nodes are ready to serve requests.
-    fn are_ready(&mut self, count: usize) -> bool {
-        (0..count).all(|node| matches!(self.ask(node, Request::Ready), Some(Ok(_))))
-    }
 
     fn declare(&mut self) -> Stage {
         let placed: Vec<_> = self.plan.regions.iter().flat_map(|regions| &regions.buckets).collect();

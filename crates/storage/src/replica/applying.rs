@@ -8,8 +8,9 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::shared_object_key;
-use super::{ApplyError, Brought, Replica, Sender, Source, check_plausible};
+use super::{ApplyError, Brought, Replica, SCOPE_OFFSET, Sender, Source, check_plausible};
 use crate::engine::{Engine, EngineError};
+use crate::log_index::KeyHash;
 
 /// A delta without its values.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,20 @@ impl Applied {
 }
 
 impl<E: Engine> Replica<E> {
+    /// Whether the log names a write of this key that the write with the dots `own` has not `seen`. That also finds a value which has been
+    /// deleted here since.
+    pub fn has_logged_beyond(&self, address: &Address, seen: &CausalContext, own: &CausalContext) -> bool {
+        let clock = self.clocks.get(address.partition);
+        if clock.is_subset(seen) {
+            return false;
+        }
+        let key = KeyHash::of(&shared_object_key(address)[SCOPE_OFFSET..]);
+        let batches = |dots| self.log_index.batches_of(address.partition, key, dots);
+        // An earlier coordinator of the same write has added a dot of its own.
+        let unseen = clock.difference(seen);
+        batches(&unseen).iter().any(|batch| !batches(own).contains(batch))
+    }
+
     /// Whether applying this delta would change neither the object nor the clock.
     pub fn has(&self, address: &Address, brings: Brings<'_>) -> Result<bool, EngineError> {
         let Brings { dots, live, context } = brings;

@@ -20,7 +20,6 @@ use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{self, SUB_RANGES, first_position, sub_range_of, sub_ranges};
 use crate::known_ranges::KnownRange;
 use crate::log;
-use crate::log_index::KeyHash;
 use crate::record;
 
 /// Estimated size of an object without its values.
@@ -161,20 +160,6 @@ impl<E: Engine> Replica<E> {
     /// About how many writes so many of a partition's recent dots, or log entries, are. Some writes have two.
     pub fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
         self.log_index.writes_among(partition, dots)
-    }
-
-    /// Whether the log names a write of this key that the write with the dots `own` has not `seen`. That also finds a value which has been
-    /// deleted here since.
-    pub fn has_logged_beyond(&self, address: &Address, seen: &CausalContext, own: &CausalContext) -> bool {
-        let clock = self.clocks.get(address.partition);
-        if clock.is_subset(seen) {
-            return false;
-        }
-        let key = KeyHash::of(&object_key(address)[SCOPE_OFFSET..]);
-        let batches = |dots| self.log_index.batches_of(address.partition, key, dots);
-        // An earlier coordinator of the same write has added a dot of its own.
-        let unseen = clock.difference(seen);
-        batches(&unseen).iter().any(|batch| !batches(own).contains(batch))
     }
 
     /// Releases log entries for these dots, which every owner has incorporated.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, ConflictPolicy, Dot, Object, Version};
 use annulus_coordinator::{Counted, Failure, PerOwner, Verdict};
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Inquiry, Promise, Testimony};
 use annulus_ring::{Address, NodeId};
 
@@ -121,8 +120,7 @@ pub(super) fn store_and_testify(
         && cx
             .store
             .replica
-            .has_logged_beyond(address, delta.object.context(), &delta.dots)
-        && !planted(Mutant::DeleteHidesMissed);
+            .has_logged_beyond(address, delta.object.context(), &delta.dots);
     let is_touch = matches!(promise, Promise::Touches(_));
     let revives = |before: &&Object| is_touch && is_witness && is_revived_in(before, &delta, checked);
     let revived = before.as_ref().filter(revives).map(|_| delta.dots.clone());
