@@ -209,10 +209,11 @@ impl Declaring {
                 }
                 // A default `r` follows `w`. The patch remembers that, because it is applied again after the ring has changed.
                 let (r, w) = (present.config.r, present.config.w);
+                let follows_to = |next| next != w && r == w.cheapest_read(present.n) && !is_too_weak(next);
                 let follows = match patch.w {
                     Patch::Keep => false,
-                    Patch::Set(next) if has_several => r == w.cheapest_read(present.n) && !is_too_weak(next),
-                    Patch::Reset if has_several => r == w.cheapest_read(present.n) && !is_too_weak(Level::Quorum),
+                    Patch::Set(next) if has_several => follows_to(next),
+                    Patch::Reset if has_several => follows_to(Level::Quorum),
                     Patch::Set(Level::Quorum) | Patch::Reset => matches!(r, Level::Quorum | Level::LocalQuorum),
                     Patch::Set(_) => gets_several && matches!(r, Level::Quorum | Level::LocalQuorum),
                 };
