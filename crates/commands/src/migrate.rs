@@ -120,7 +120,6 @@ impl Migrate {
                 HumanBytes(copied.bytes)
             );
         }
-        directory.expect_new_engine()?;
         directory.finish_migration(from, to.as_str())?;
         Ok(format!(
             "{path} now has the engine {to}. The files of the engine {from} were deleted. Start the node without --engine, or with \

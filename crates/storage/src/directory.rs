@@ -347,8 +347,10 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DirectoryError::Io`] also if another process uses one of the engines.
-    pub fn finish_migration(&self, from: &str, to: &str) -> Result<(), DirectoryError> {
+    pub fn finish_migration(&mut self, from: &str, to: &str) -> Result<(), DirectoryError> {
         self.place.check()?;
+        let is_original = self.provenance()? == Provenance::Original;
+        self.expect_new_engine()?;
         let (copy, path) = (self.place.path.join(MIGRATION), self.engine_path(to));
         if !path.exists() {
             wait_until_closed(&copy.join("engine"))?;
@@ -360,6 +362,9 @@ impl DataDirectory {
         self.clear_migration()?;
         let renamed = fs::rename(self.engine_path(from), &copy).and_then(|()| sync_directory(&self.place.path));
         renamed.map_err(io_error("renaming", &self.engine_path(from)))?;
+        if is_original {
+            self.note_home(self.present_home()?)?;
+        }
         self.clear_migration()
     }
 

@@ -185,18 +185,23 @@ impl Declaring {
             };
             w != Level::LocalQuorum && rank(w.cheapest_read(present.n)) < rank(present.config.r)
         };
+        let kept_r = |spec: &BucketSpec| {
+            let r = present.config.r;
+            let fits = r.required(spec.regions.as_ref()?.copies()).is_some();
+            Some(if fits { r } else { Level::All })
+        };
         match &mut self.asked {
             Asked::Removal => Ok(None),
             Asked::Whole(spec) if has_several && wants_several(spec) && spec.w.is_some_and(is_too_weak) => {
                 Ok(Some(BucketSpec {
-                    r: spec.r.or(Some(present.config.r)),
+                    r: spec.r.or_else(|| kept_r(spec)),
                     ..spec.clone()
                 }))
             }
             Asked::Whole(spec) if spec.w.is_some() || !wants_several(spec) => Ok(Some(spec.clone())),
             // Programs repeat their declarations.
             Asked::Whole(spec) if has_several => Ok(Some(BucketSpec {
-                r: spec.r.or(Some(present.config.r)),
+                r: spec.r.or_else(|| kept_r(spec)),
                 w: Some(present.config.w),
                 ..spec.clone()
             })),

@@ -1,6 +1,6 @@
 //! Requests without options: reads see acknowledged writes, writes replace them, and a condition has at most one winner.
 
-use annulus_causality::{Change, ConflictPolicy, Element};
+use annulus_causality::{Change, ConflictPolicy, Element, Field};
 use annulus_coordinator::{BucketSpec, Condition, Failure, Level, Operation, Options, Outcome, Reply, Request};
 use annulus_ring::NodeId;
 
@@ -143,31 +143,48 @@ fn an_empty_directory_acknowledges_no_write_that_its_original_would_hide() {
 }
 
 #[test]
-fn a_removal_removes_what_its_coordinator_has_missed() {
+fn an_operation_replaces_what_its_coordinator_has_missed() {
     let admin = || Element::parse("admin".into()).unwrap();
-    let mut world = World::formed(3);
-    let spec = BucketSpec {
-        conflicts: Some(ConflictPolicy::Set),
-        ..BucketSpec::default()
+    let set = |value: &'static str| Change::Set {
+        field: Field::parse("role".into()).unwrap(),
+        content_type: None,
+        value: value.into(),
     };
-    world
-        .ask(world.nodes()[0], Request::DeclareBucket(bucket(), spec))
-        .unwrap();
-    let change = |world: &mut World, node, change| {
-        let operation = Operation::Change { change, token: None };
-        world
-            .ask(node, on_key("b", "k", operation, Options::default()))
-            .unwrap();
-    };
-    let (owners, _) = world.preference("k");
-    world.watch.lose.extend(["Clocks", "ClockHashes", "CatchUp"]);
-    owners[1..].iter().for_each(|other| world.cut(owners[0], *other));
-    world.advance(10 * SECOND);
-    change(&mut world, owners[1], Change::Add(admin()));
-    world.heal();
-    world.advance(3 * SECOND);
-    change(&mut world, owners[0], Change::Remove(admin()));
-    assert_eq!(read(&mut world, owners[1]), [""; 0]);
+    for (conflicts, first, second, expected) in [
+        (
+            ConflictPolicy::Set,
+            Change::Add(admin()),
+            Change::Remove(admin()),
+            &[][..],
+        ),
+        (
+            ConflictPolicy::Map,
+            set("admin"),
+            set("guest"),
+            &[r#"{"role":"guest"}"#],
+        ),
+    ] {
+        let mut world = World::formed(3);
+        let (owners, _) = world.preference("k");
+        let spec = BucketSpec {
+            conflicts: Some(conflicts),
+            ..BucketSpec::default()
+        };
+        world.ask(owners[0], Request::DeclareBucket(bucket(), spec)).unwrap();
+        let change = |world: &mut World, node, change| {
+            let operation = Operation::Change { change, token: None };
+            world
+                .ask(node, on_key("b", "k", operation, Options::default()))
+                .unwrap();
+        };
+        world.ahead.insert(owners[0], -1500);
+        world.watch.lose.extend(["Clocks", "ClockHashes", "CatchUp"]);
+        world.cut(owners[0], owners[1]);
+        world.advance(10 * SECOND);
+        change(&mut world, owners[1], first);
+        change(&mut world, owners[0], second);
+        assert_eq!(read(&mut world, owners[2]), expected);
+    }
 }
 
 #[test]

@@ -215,3 +215,14 @@ fn a_leftover_temporary_file_is_ignored() {
     let mut directory = DataDirectory::open(place.path(), "n1").unwrap();
     directory.bind_cluster("c1").unwrap();
 }
+
+#[test]
+fn an_original_stays_one_when_it_gets_another_engine() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut directory = DataDirectory::open(folder.path(), "n1").unwrap();
+    fs::create_dir(directory.engine_path("fjall")).unwrap();
+    directory.note_running().unwrap();
+    fs::create_dir_all(folder.path().join(MIGRATION).join("engine")).unwrap();
+    directory.finish_migration("fjall", "append").unwrap();
+    assert_eq!(directory.provenance().unwrap(), Provenance::Original);
+}

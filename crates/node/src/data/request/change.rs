@@ -94,12 +94,14 @@ impl Requests {
         let is_reset = change.change.must_read_first() && options.policy == ConflictPolicy::Counter;
         // A fallback knows only its hints. It must not acknowledge that it has removed nothing.
         let is_blind = !plan.who.is_owner() && change.context.is_none() && known.has_nothing_to_remove(&change.change);
-        // Like a `DELETE`, it removes all that was acknowledged before.
-        let removes_all = change.change.is_removal()
+        // Like a `DELETE`, it replaces all that was acknowledged before, whatever the timestamps say.
+        let replaces_all = change.change.replaces_seen()
             && change.context.is_none()
             && options.has_majority_in_scope(cluster, address.partition);
-        let must_read =
-            change.change.must_read_first() || (change.change.replaces_seen() && lacks_seen) || is_blind || removes_all;
+        let must_read = change.change.must_read_first()
+            || (change.change.replaces_seen() && lacks_seen)
+            || is_blind
+            || replaces_all;
         if change.found.is_none() && must_read {
             // Fewer answers might miss what the client has seen. Then the operation would replace nothing.
             let quorum = u8::try_from(plan.who.owners.len() / 2 + 1).unwrap_or(u8::MAX);
