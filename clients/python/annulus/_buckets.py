@@ -54,7 +54,8 @@ from ._inspect import (
 from ._json import as_bytes, to_json
 from ._methods import method
 from ._options import (
-    NO_CONDITION, Duration,
+    NO_CONDITION,
+    Duration,
     GetOptions,
     PutOptions,
     ReadOptions,

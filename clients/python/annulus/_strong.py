@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ._http import Response
-from ._options import NO_CONDITION, etag_to_match, check_type
+from ._options import NO_CONDITION, check_type, etag_to_match
 
 ABSENT = "0"
 """The context of a key without a value. That of any other key in a strong bucket is its revision."""
@@ -41,7 +41,9 @@ def is_strong_answer(response: Response) -> bool:
     return "annulus-revision" in response.headers or response.headers.get("etag") == f'"{ABSENT}"'
 
 
-def condition_headers(context: str | None, if_match: str | None = NO_CONDITION, if_absent: bool = False) -> dict[str, str]:
+def condition_headers(
+    context: str | None, if_match: str | None = NO_CONDITION, if_absent: bool = False
+) -> dict[str, str]:
     """The headers that say what a write may replace.
 
     The context of a strong bucket and the other conditions become one condition. If they contradict each other, it is

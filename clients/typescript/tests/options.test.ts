@@ -20,7 +20,7 @@ const [bucket, counters, sets, maps] = [client.bucket("b"), client.counters("c")
 /** The arguments of each method that come before its options. */
 const ARGUMENTS: [owner: object, methods: Record<string, unknown[]>][] = [
   [client, { bucket: ["b"], counters: ["b"], sets: ["b"], maps: ["b"], session: ["new"] }],
-  [client, { pin: [[]], deleteConsumer: ["c"] }],
+  [client, { init: [1], pin: [[]], deleteConsumer: ["c"] }],
   [bucket, { put: ["k", 1], write: ["k", 1], update: ["k", () => 1], putMany: [[["k", 1]]] }],
   [bucket, { read: ["k"], touch: ["k"], lock: ["k"], deleteIfPresent: ["k"] }],
   [bucket, { getMany: [["k"]], readMany: [["k"]], deleteMany: [["k"]] }],

@@ -136,7 +136,7 @@ fn an_open_engine_is_not_set_aside() {
 fn an_interrupted_migration_is_finished_by_the_next_one() {
     let place = tempfile::tempdir().unwrap();
     drop(DataDirectory::open(place.path(), "n1").unwrap());
-    let directory = DataDirectory::open_existing(place.path()).unwrap();
+    let mut directory = DataDirectory::open_existing(place.path()).unwrap();
     fs::create_dir(directory.engine_path("fjall")).unwrap();
     let copy = directory.begin_migration().unwrap();
     fs::create_dir(&copy).unwrap();
