@@ -94,6 +94,7 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<PlannedBackup>,
     /// Whether `annulus init` forms the cluster, and not `--bootstrap-expect`.
+    #[serde(default)]
     pub(crate) has_init: bool,
 }
 
