@@ -55,7 +55,8 @@ class Handler(socketserver.StreamRequestHandler):
             self.server.requests.append(target)
             time.sleep(self.server.delay)
             name = target.partition("?")[0].rpartition("/")[2].encode()
-            head = f"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\nannulus-context: c\r\ncontent-length: {len(name)}"
+            head = 'HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\nannulus-context: c\r\netag: "e"\r\n'
+            head += f"content-length: {len(name)}"
             self.wfile.write(head.encode() + b"\r\n\r\n" + name)
 
 

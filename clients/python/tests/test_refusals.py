@@ -109,7 +109,7 @@ def test_one_key_is_no_list(client: Any, items: Any) -> None:
             perform(call(items))
 
 
-@pytest.mark.parametrize("etag", ["", 5, b'"1"'])
+@pytest.mark.parametrize("etag", [None, "", 5, b'"1"'])
 def test_if_match_must_be_an_etag(client: Any, etag: Any) -> None:
     bucket = client.bucket("b")
     writes: list[Callable[[], object]] = [
