@@ -243,7 +243,7 @@ impl Driver<'_> {
             ),
             None if node.is_given_up() => {
                 "this node was declared lost, so its data could bring back what was deleted since. To use the node \
-                                           again, start it with an empty data directory, and run `annulus ring add`"
+                 again, start it with an empty data directory, and run `annulus ring add`"
                     .to_owned()
             }
             None => return None,

@@ -89,7 +89,7 @@ pub fn create_folders(folder: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Lets only its owner into a folder. A folder of another user cannot be changed, and is accepted unless all users may enter it.
-/// A shared folder is refused, and so is one with files of which none `is_own`.
+/// A shared folder is refused, and so is one that has only foreign files. `is_own` judges their names.
 pub fn make_private(folder: &Path, is_own: impl Fn(&str) -> bool) -> io::Result<()> {
     let mode = folder.metadata()?.mode();
     if mode & 0o077 == 0 {

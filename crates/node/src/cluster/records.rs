@@ -91,7 +91,7 @@ pub(crate) fn put_given_up(records: &mut impl Records) {
     records.put(GIVEN_UP, &[1]);
 }
 
-/// Whether this directory must never serve again. Up to format 6, a lost node could be added again with its data, and then `has_place` in the ring.
+/// Whether this directory must never serve again. A directory of format 6 may have been lost and added again. It still serves if it `has_place` in the ring.
 pub(crate) fn is_given_up(records: &impl Records, has_place: bool) -> bool {
     let is_set = |name| records.is_set(name).unwrap_or(false);
     is_set(GIVEN_UP) || (!has_place && is_set(DECLARED_LOST))

@@ -71,7 +71,7 @@ impl Cluster {
         self.wall_millis().saturating_sub_signed(self.jump_since(stamp))
     }
 
-    /// The earliest [`Cluster::wall_millis_of`] the versions of a key that expire.
+    /// The time by which a whole key expires: the earliest of the clocks that have stamped its versions.
     pub(crate) fn wall_millis_for(&self, object: &Object) -> u64 {
         let expiring = object
             .versions()
@@ -87,7 +87,7 @@ impl Cluster {
         stamp.millis.saturating_add(ttl).saturating_add(self.time.doubt)
     }
 
-    /// The range of [`Cluster::wall_millis_of`]. It has one member unless the clock has jumped.
+    /// What the earliest and the latest former clock would show now. Both are the present time unless the clock has jumped.
     pub(crate) fn wall_millis_of_any(&self) -> RangeInclusive<u64> {
         let (least, most) = self.time.jumps.bounds();
         self.wall_millis().saturating_sub_signed(most)..=self.wall_millis().saturating_sub_signed(least)

@@ -178,9 +178,8 @@ impl Declaring {
         // Earlier writes may not have reached all owners yet, so the default `r` of another `w` could miss them.
         let is_too_weak = |w: Level| {
             let rank = |r: Level| {
-                (r.counted() == Counted::All)
-                    .then(|| r.required(present.n))
-                    .flatten()
+                r.required(present.n)
+                    .filter(|_| r.counted() == Counted::All)
                     .unwrap_or(1)
             };
             w != Level::LocalQuorum && rank(w.cheapest_read(present.n)) < rank(present.config.r)

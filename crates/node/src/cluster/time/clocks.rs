@@ -26,10 +26,10 @@ pub(super) const NOTICED_STEP: u64 = 100;
 pub(crate) struct ClusterTime {
     pub(super) peers: BTreeMap<NodeId, i64>,
     /// How far each peer's wall clock is ahead of its own monotonic one. That changes only if the clock is set.
-    settings: BTreeMap<NodeId, i64>,
-    /// Whether a clock was set since the last verdict. If not, another time is only a better estimate, or this machine was suspended.
+    own_offsets: BTreeMap<NodeId, i64>,
+    /// Whether a clock was set since the last verdict. Only then does a change of the time count as a jump.
     pub(super) was_set: bool,
-    /// How much later than the time in use the right one may be, because too few clocks are known.
+    /// By how many milliseconds the time in use may be behind, because too few clocks are known.
     pub(super) doubt: u64,
     pub(super) own: i64,
     /// This machine's uncorrected wall clock at the last input.
@@ -66,7 +66,7 @@ impl ClusterTime {
     pub(crate) fn starting(now: Now) -> ClusterTime {
         ClusterTime {
             peers: BTreeMap::new(),
-            settings: BTreeMap::new(),
+            own_offsets: BTreeMap::new(),
             was_set: false,
             doubt: 0,
             own: ahead_of_monotonic(now.wall_millis, now.monotonic),
@@ -84,14 +84,14 @@ impl ClusterTime {
     /// A peer sent its clocks.
     pub(super) fn on_peer_time(&mut self, now: Instant, peer: NodeId, theirs: Now) {
         let told = ahead_of_monotonic(theirs.wall_millis, now);
-        let setting = ahead_of_monotonic(theirs.wall_millis, theirs.monotonic);
-        let last_setting = self.settings.entry(peer).or_insert(setting);
+        let offset = ahead_of_monotonic(theirs.wall_millis, theirs.monotonic);
+        let last_offset = self.own_offsets.entry(peer).or_insert(offset);
         let is_new = !self.peers.contains_key(&peer);
         let known = self.peers.entry(peer).or_insert(told);
         if now < self.reads_until {
             return;
         }
-        let was_set = std::mem::replace(last_setting, setting).abs_diff(setting) > NOTICED_STEP;
+        let was_set = std::mem::replace(last_offset, offset).abs_diff(offset) > NOTICED_STEP;
         let before = *known;
         let behind = known.saturating_sub(told);
         *known = match behind {
@@ -129,7 +129,7 @@ impl ClusterTime {
         !matches!(self.verdict, Verdict::Unknown { .. })
     }
 
-    /// Whether one has done so since this node started.
+    /// Whether a majority has agreed on the time since this node started.
     pub(crate) fn has_agreed(&self) -> bool {
         self.agreed.is_some()
     }

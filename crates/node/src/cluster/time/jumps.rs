@@ -29,7 +29,7 @@ pub(super) struct Jumps {
 }
 
 impl Jumps {
-    /// The clock has not jumped, but this node has learned that it has this offset.
+    /// Takes a better estimate of the present clock. That is no jump, so former clocks move with it.
     pub(super) fn correct(&mut self, agreed: i64) {
         let (offset, _) = self.present.get_or_insert((agreed, 0));
         let error = agreed.saturating_sub(std::mem::replace(offset, agreed));

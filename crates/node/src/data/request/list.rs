@@ -7,7 +7,7 @@ use annulus_sorting::{Gather as _, Order as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulus_causality::ConflictPolicy;
+use annulus_causality::{ConflictPolicy, Object};
 use annulus_coordinator::{
     Answer, Counted, Failure, KeyRequest, Level, ListRequest, Mode, Operation, Options, Outcome, Page, Reply, Served,
 };
@@ -373,13 +373,13 @@ fn live_keys(
     let mut page = live_at(earliest)?;
     if earliest < latest {
         let certain = live_at(latest)?.keys;
-        let has_expired = |key: &Key| {
-            let stored = replica.read(&cluster.address(bucket, key, placement).ok()?).ok()?;
+        let stored = |key: &Key| replica.read(&cluster.address(bucket, key, placement).ok()?).ok();
+        let has_expired = |stored: Object| {
             let stored = cx.catalog.as_read(cluster, bucket, &stored);
-            (stored.has_values() && stored.unexpired(cluster.wall_millis()).next().is_none()).then_some(())
+            stored.has_values() && stored.unexpired(cluster.wall_millis()).next().is_none()
         };
         page.keys
-            .retain(|key| certain.binary_search(key).is_ok() || has_expired(key).is_none());
+            .retain(|key| certain.binary_search(key).is_ok() || !stored(key).is_some_and(has_expired));
     }
     Ok(page)
 }

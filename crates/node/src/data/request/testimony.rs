@@ -136,7 +136,7 @@ pub(super) fn store_and_testify(
     Ok(Testimony { is_witness, missed })
 }
 
-/// Deletes a touch at once. Until its coordinator has done that, the next touch would take it for the value that is still there.
+/// Deletes a touch at once. Otherwise the next touch would find it, and conclude that the value was never deleted.
 fn withdraw(cx: &mut Context<'_>, address: &Address, touch: &CausalContext) -> Result<(), Failure> {
     let (cluster, known) = (cx.cluster, stored(cx, address)?);
     let dot = cx.store.replica.next_dot(address.partition, cluster.actor());

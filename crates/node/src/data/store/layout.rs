@@ -168,7 +168,7 @@ impl Store {
 /// deleted or replaced since.
 fn is_left_behind(before: &Topology, now: &Topology, node: NodeId) -> bool {
     let had_data = match before.change().map(|change| change.stage) {
-        // Only an empty directory goes on from there.
+        // The lost directory has stopped at that point, so this one is its empty successor.
         _ if before.is_lost(node) => return false,
         // A new owner that was still copying had nothing that others lack.
         Some(Stage::Copying) => before.ring().member(node).is_some(),
