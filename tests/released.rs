@@ -108,14 +108,10 @@ fn prepare(directory: TempDir, expected: &Value) -> Cluster {
     Cluster::prepare_in(directory, NODES.len(), &regions)
 }
 
+/// Starts nodes that have run before. Strict reads count an owner only once it has caught up.
 fn start(cluster: &mut Cluster) {
     (0..NODES.len()).for_each(|node| cluster.launch(node));
     (0..NODES.len()).for_each(|node| cluster.await_ready(node));
-}
-
-/// Starts nodes that have run before. Strict reads count an owner only once it has caught up.
-fn start_again(cluster: &mut Cluster) {
-    start(cluster);
     eventually("all nodes to catch up", || {
         (0..NODES.len()).all(|node| cluster.metric(node, "annulus_partitions_unconfirmed") == 0.0)
     });
@@ -133,7 +129,7 @@ fn check_upgrade(format: u32) {
         cluster.signal(node, "TERM");
         assert_eq!(cluster.await_exit(node), Some(0));
     }
-    start_again(&mut cluster);
+    start(&mut cluster);
     check_data(&cluster, &expected);
     for path in written {
         assert_eq!(read(&cluster, 0, &path).text(), "1", "{path}");
@@ -168,7 +164,7 @@ fn crashes_during_the_first_start_lose_nothing() {
             std::thread::sleep(Duration::from_millis(millis));
             (0..NODES.len()).for_each(|node| cluster.kill(node));
         }
-        start_again(&mut cluster);
+        start(&mut cluster);
         check_data(&cluster, &expected);
         check_kept_conditions(&cluster, &expected);
     }

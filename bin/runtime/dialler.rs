@@ -51,9 +51,6 @@ enum DialError {
     Refused(Refused),
     #[error("this node refuses the peer: {0}")]
     Unwanted(Refused),
-    /// This node keeps the peer out, and goes on without it.
-    #[error("this node refuses the peer: {0}")]
-    KeptOut(HelloError),
     /// The address leads to this node.
     #[error("this node itself answers there")]
     Myself { answer: Box<Hello> },
@@ -88,7 +85,7 @@ impl DialError {
             DialError::NoAddress | DialError::Myself { .. } => 0,
             DialError::Io(_) | DialError::Silent | DialError::Closed => 1,
             DialError::Tls(_) | DialError::Untrusted(_) | DialError::Handshake(_) | DialError::Elsewhere { .. } => 2,
-            DialError::Refused(_) | DialError::Unwanted(_) | DialError::KeptOut(_) => 3,
+            DialError::Refused(_) | DialError::Unwanted(_) => 3,
         }
     }
 
@@ -107,7 +104,6 @@ impl DialError {
             | DialError::Handshake(_)
             | DialError::Refused(_)
             | DialError::Unwanted(_)
-            | DialError::KeptOut(_)
             | DialError::Elsewhere { .. } => {
                 tracing::warn!(to, address, "cannot connect: {self}; retrying");
             }
@@ -249,7 +245,6 @@ async fn dial(connections: &Connections, contact: &Contact, address: SocketAddr)
             let answer = Box::new(hello);
             return Err(DialError::Elsewhere { error, answer });
         }
-        Err(error @ HelloError::AddedAfterBackup { .. }) => return Err(DialError::KeptOut(error)),
         Err(error) => return Err(DialError::Unwanted(Refused::new(error.to_string()))),
     }
     Ok(Dialled {

@@ -128,7 +128,7 @@ mod tests {
     fn the_queue_of_a_peer_that_does_not_read_is_bounded() {
         run(async {
             let outbox = Outbox::default();
-            let large = Message::Topology(Bytes::from(vec![0; 8 << 20]));
+            let large = Message::Metadata(Bytes::from(vec![0; 8 << 20]));
             let refused = (0..100).find_map(|_| outbox.append(&large).err()).unwrap();
             assert!(matches!(refused, OutboxError::Full { waiting } if waiting <= MAX_OUTBOX_BYTES + (9 << 20)));
         });
@@ -138,7 +138,7 @@ mod tests {
     fn a_message_too_large_for_a_frame_is_refused_and_not_queued() {
         let outbox = Outbox::default();
         let error = outbox
-            .append(&Message::Topology(Bytes::from(vec![0; MAX_FRAME_BYTES as usize])))
+            .append(&Message::Metadata(Bytes::from(vec![0; MAX_FRAME_BYTES as usize])))
             .unwrap_err();
         assert!(matches!(error, OutboxError::Frame(FrameError::TooLarge { .. })));
         assert_eq!(outbox.bytes(), 0);

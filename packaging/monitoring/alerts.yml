@@ -127,10 +127,10 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Nodes of {{ $labels.job }} have rings that conflict."
+          summary: "Nodes of {{ $labels.job }} belong to different generations."
           description: >-
-            At most one side serves until you choose a ring. `annulus overview` names the sides.
-            See docs/ring.md#if-the-ring-has-forked.
+            At most one side serves until you choose one. `annulus overview` names the sides.
+            See docs/ring.md#if-two-generations-meet.
 
       - alert: AnnulusNodeNotReady
         expr: |

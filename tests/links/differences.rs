@@ -543,11 +543,6 @@ fn commands_name_nodes_that_may_know_the_link_in_another_state() {
     standby.follow("dr", "b", &source, json!({"standby": true}));
     standby.await_following("dr");
     standby.kill(1);
-    let refused = standby.command_ending(1, "link repair dr --keep source --yes");
-    assert!(
-        refused.contains("region us") && !refused.contains("may have changed"),
-        "{refused}"
-    );
     let removed = standby.command("link remove dr");
     assert!(removed.contains("n2 does not answer"), "{removed}");
     let repeated = standby.command_ending(1, "link remove dr");

@@ -6,9 +6,9 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 25] = [
+const MAY_USE: [(&str, &[&str]); 26] = [
     ("api", &[]),
-    ("consensus", &["mutants"]),
+    ("consensus", &["causality", "mutants"]),
     ("mutants", &[]),
     ("metrics", &[]),
     ("pem", &[]),
@@ -25,8 +25,21 @@ const MAY_USE: [(&str, &[&str]); 25] = [
         &["api", "causality", "ring", "consensus", "coordinator", "membership"],
     ),
     (
+        "metadata",
+        &[
+            "causality",
+            "ring",
+            "consensus",
+            "coordinator",
+            "membership",
+            "protocol",
+            "mutants",
+        ],
+    ),
+    (
         "node",
         &[
+            "metadata",
             "api",
             "causality",
             "ring",
@@ -72,6 +85,8 @@ const MAY_USE: [(&str, &[&str]); 25] = [
     (
         "sim",
         &[
+            "consensus",
+            "metadata",
             "api",
             "backup",
             "causality",
@@ -90,13 +105,14 @@ const MAY_USE: [(&str, &[&str]); 25] = [
     ("harness", &["client", "checker", "workload"]),
 ];
 /// Deterministic crates. Their `clippy.toml` forbids clocks, sockets, files, threads and random iteration order.
-const PURE: [&str; 7] = [
+const PURE: [&str; 8] = [
     "causality",
     "ring",
     "consensus",
     "coordinator",
     "membership",
     "protocol",
+    "metadata",
     "node",
 ];
 /// Maximum length of a source file. Longer ones usually mix two topics.

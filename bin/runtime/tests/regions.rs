@@ -70,8 +70,7 @@ fn gossip(sequence: u64) -> Message {
         is_epoch_confirmed: false,
         is_full: false,
         regions: None,
-        access_fingerprint: 0,
-        links_fingerprint: 0,
+        revocations_fingerprint: 0,
         losses: Default::default(),
         has_hints: false,
         vouching: Default::default(),
@@ -114,7 +113,7 @@ fn heartbeats_to_another_region_do_not_wait_behind_values() {
         b.connections.connect(anyone(format!("127.0.0.1:{}", a.port)));
         a.arrives(|inputs| ups(inputs) == 1).await;
         b.arrives(|inputs| ups(inputs) == 1).await;
-        let value = Message::Topology(incompressible(1 << 20));
+        let value = Message::Metadata(incompressible(1 << 20));
         (0..32).for_each(|_| _ = a.connections.send(b.id(), &value));
         let mut arrived = Vec::new();
         for sequence in 1..=10 {
@@ -165,7 +164,7 @@ fn a_full_connection_to_another_region_stays_up_and_leaves_out_copies() {
         a.connections.connect(anyone(format!("127.0.0.1:{}", b.port)));
         a.connections.connect(anyone(thin_path_to(c.port).await));
         a.arrives(|inputs| ups(inputs) == 2).await;
-        let value = Message::Topology(incompressible(1 << 20));
+        let value = Message::Metadata(incompressible(1 << 20));
         let begun = std::time::Instant::now();
         for _ in 0..40 {
             a.connections.send(b.id(), &value);
@@ -201,7 +200,7 @@ fn values_for_another_region_are_compressed() {
         a.connections.connect(anyone(format!("127.0.0.1:{}", b.port)));
         a.arrives(|inputs| ups(inputs) == 1).await;
         let text = Bytes::from("so much depends upon ".repeat(50_000));
-        let sent = [text, incompressible(1_000_000), Bytes::from_static(b"short")].map(Message::Topology);
+        let sent = [text, incompressible(1_000_000), Bytes::from_static(b"short")].map(Message::Metadata);
         sent.iter().for_each(|message| _ = a.connections.send(b.id(), message));
         let arrived = b.arrives(|inputs| messages(inputs) == 3).await;
         let received = arrived.into_iter().filter_map(|input| match input {

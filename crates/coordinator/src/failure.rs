@@ -103,12 +103,6 @@ pub enum Failure {
         /// The name.
         name: String,
     },
-    /// `409`: another change of the account was made at the same time, and has replaced this one.
-    #[error("account {name} was changed or removed at the same time, and that has replaced this change; read it again")]
-    AccountConflict {
-        /// The name.
-        name: String,
-    },
     /// `401`: the client has no credentials, or they are not valid.
     #[error("{detail}")]
     Unauthenticated {
@@ -228,7 +222,7 @@ pub enum Failure {
         /// The name of the bucket.
         bucket: String,
     },
-    /// A strong bucket has no leader for these keys, or that has not answered. `503` if nothing was written, and otherwise `504`.
+    /// The keys of a strong bucket, or the metadata, have no leader, or that has not answered. `503` if nothing was written, and otherwise `504`.
     #[error("{detail}")]
     NoLeader {
         /// Why, and what to do.

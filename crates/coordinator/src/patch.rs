@@ -85,7 +85,7 @@ impl BucketPatch {
         Ok(BucketSpec {
             consistency,
             n: self.n.over(has_own_n.then_some(present.n)),
-            gives_up_regions: regions.is_none(),
+
             regions,
             r: self.r.over(chosen(config.r).filter(|_| keeps)),
             w: self.w.over(chosen(config.w).filter(|_| keeps)),

@@ -96,7 +96,7 @@ pub struct ClusterEvent {
     /// When the node noticed it, in milliseconds since 1970.
     pub time_ms: u64,
     /// A fixed name.
-    pub kind: &'static str,
+    pub kind: String,
     /// The nodes that it is about.
     pub nodes: Vec<String>,
     /// What has happened.

@@ -380,8 +380,6 @@ pub struct BucketSpec {
     pub n: Option<u8>,
     /// In which regions the copies live. If `n` is given too, it must be the number of copies in all regions together.
     pub regions: Option<Regions>,
-    /// Whether the client has said that there are no regions. A declaration that only leaves them out moves no keys.
-    pub gives_up_regions: bool,
     /// See [`BucketConfig::r`].
     pub r: Option<Level>,
     /// See [`BucketConfig::w`].

@@ -12,10 +12,10 @@ use annulus_causality::{CausalContext, Difference, MergeEffect};
 use annulus_ring::{Bucket, Key};
 
 use crate::{
-    AccessAnswer, AccessRequest, BackedUp, BackupRequest, BackupSurvey, BucketPatch, BucketSpec, BucketView,
-    BucketsView, ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, EventsView, Explanation,
-    Failure, FollowRequest, Followed, Found, HistoryView, Inventory, InventoryRequest, KeyRequest, LinkRequest,
-    LinkView, ListRequest, May, Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView, Written,
+    AccessAnswer, AccessRequest, BackedUp, BackupRequest, BackupSurvey, BucketPatch, BucketView, BucketsView,
+    ChangesPage, ChangesRequest, ConsumerName, ConsumerSpec, ConsumerView, EventsView, Explanation, Failure,
+    FollowRequest, Followed, Found, HistoryView, Inventory, InventoryRequest, KeyRequest, LinkRequest, LinkView,
+    ListRequest, May, Operation, Page, Recording, RegionView, Rights, Timeline, TrafficView, Written,
 };
 
 /// Everything a client can ask of a node.
@@ -36,9 +36,7 @@ pub enum Request {
     List(ListRequest),
     /// `GET /v1/changes/{bucket}`.
     Changes(ChangesRequest),
-    /// `PUT /v1/buckets/{bucket}`.
-    DeclareBucket(Bucket, BucketSpec),
-    /// `PATCH /v1/buckets/{bucket}`.
+    /// `PUT` or `PATCH /v1/buckets/{bucket}`.
     PatchBucket(Bucket, Box<BucketPatch>),
     /// `DELETE /v1/buckets/{bucket}`.
     DropBucket(Bucket),
@@ -203,7 +201,7 @@ impl Request {
                 question(Needs::Key(May::Read, bucket, key))
             }
             Request::GetBucket(bucket) | Request::RingOf(bucket) => question(Needs::Bucket(bucket)),
-            Request::DeclareBucket(..) | Request::PatchBucket(..) => audited("declare bucket"),
+            Request::PatchBucket(..) => audited("declare bucket"),
             Request::DropBucket(_) => audited("drop bucket"),
             Request::PutConsumer(..) => write("put consumer", Needs::Consumer),
             Request::DeleteConsumer(_) => write("delete consumer", Needs::Consumer),
@@ -290,6 +288,13 @@ pub enum Answer {
     NotMerged(Difference),
     /// A consumer or the declaration of a bucket was removed.
     Dropped,
+    /// The answer to a change of a bucket or a link, if some nodes have not confirmed it.
+    Unconfirmed {
+        /// What the answer would have been otherwise.
+        answer: Box<Answer>,
+        /// The names of those nodes.
+        unreached: Vec<String>,
+    },
     /// A link was removed.
     Unlinked {
         /// Whether there was no such link before the request. The client gets a `404` then.
@@ -372,6 +377,7 @@ impl Rights {
             | Answer::Merged(_)
             | Answer::NotMerged(_)
             | Answer::Dropped
+            | Answer::Unconfirmed { .. }
             | Answer::Unlinked { .. }
             | Answer::Cluster(_)
             | Answer::Ring(_)

@@ -61,7 +61,6 @@ kinds! {
     METHOD_NOT_ALLOWED = "method-not-allowed", METHOD_NOT_ALLOWED, "The path does not support this method";
     NO_SUCH_RING_CHANGE = "no-such-ring-change", NOT_FOUND, "There is no such change of the ring";
     RING_CONFLICT = "ring-conflict", CONFLICT, "The ring cannot be changed now";
-    ACCOUNT_CONFLICT = "account-conflict", CONFLICT, "The account was changed at the same time";
     CERTIFICATE_IN_USE = "certificate-in-use", CONFLICT, "A node cannot revoke its own certificate";
     FEED_TOKEN_TOO_OLD = "feed-token-too-old", GONE, "The changes after this token are no longer known";
     BUCKET_HOLDS_KEYS = "bucket-holds-keys", CONFLICT, "The bucket holds keys";
@@ -308,7 +307,6 @@ impl From<Failure> for Problem {
                 .fact("link", link)
                 .outcome(Outcome::None),
             Failure::NoSuchAccount { name } => NO_SUCH_ACCOUNT.because(detail).fact("account", name),
-            Failure::AccountConflict { name } => ACCOUNT_CONFLICT.because(detail).fact("account", name),
             Failure::Unauthenticated { .. } => UNAUTHENTICATED.because(detail).outcome(Outcome::None).header(
                 header::WWW_AUTHENTICATE,
                 HeaderValue::from_static("Bearer realm=\"annulus\""),

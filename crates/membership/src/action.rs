@@ -1,13 +1,13 @@
 //! The requests that [`crate::Membership`] makes of its caller.
 
-use annulus_ring::{Member, NodeId, Partitions};
+use annulus_ring::{NodeId, Partitions};
 
 use crate::detector::Liveness;
 use crate::gossip::Gossip;
 use crate::hello::Contact;
 use crate::record::{ClusterId, MemberRecord};
 use crate::secret::Secret;
-use crate::vote::Vote;
+use crate::vote::{Founder, Vote};
 
 /// Something that the caller of [`crate::Membership`] must do or should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub enum Action {
         /// The cluster's key.
         key: Secret,
         /// The founders, sorted by name.
-        members: Vec<Member>,
+        founders: Vec<Founder>,
         /// The agreed replication factor.
         replicas: u8,
         /// The agreed number of partitions.

@@ -22,7 +22,7 @@ pub struct Gossip {
     pub hears_you: bool,
     /// Whether the sender wants heartbeats.
     pub pace: Pace,
-    /// The sender's versions of the topology and the bucket declarations.
+    /// What the sender has of the cluster's metadata.
     pub advertised: Advertised,
     /// The fingerprint of the sender's table of members.
     pub members_fingerprint: u64,
@@ -32,17 +32,42 @@ pub struct Gossip {
     pub formation: Option<Formation>,
 }
 
-/// A node's versions of the topology and the bucket declarations. Peers compare them to find out who is behind.
+/// What a node has stored of the cluster's metadata, and its part in deciding more. Peers compare that to find out who is behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Advertised {
-    /// The epoch of the topology that the node has stored durably, or 0 without one.
+    /// The metadata that the node has stored durably.
+    pub edition: Edition,
+    /// The epoch of the topology in it, or 0 without one.
     pub epoch: u64,
-    /// The fingerprint of that topology.
-    pub topology_fingerprint: u64,
     /// What the node still has to do before the ring change can enter its next stage. 0 if nothing.
     pub unfinished: u64,
-    /// The fingerprint of all bucket declarations.
-    pub buckets_fingerprint: u64,
+    /// The ID of its replica of the log. It gets another one if it may have lost votes.
+    pub replica: u64,
+    /// What that replica does.
+    pub role: Role,
+}
+
+/// A state of the cluster's metadata. The default is that of a node without any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Edition {
+    /// The log that has decided it. A cluster begins another one if its voters are lost.
+    pub generation: u64,
+    /// The last decision's place in that log.
+    pub index: u64,
+    /// A random number of that decision. It shows if voters whose disks were all rolled back have decided the same place again.
+    pub mark: u16,
+}
+
+/// A node's part in deciding changes of the metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// It only learns what others decide.
+    #[default]
+    Learner,
+    /// It may help to decide.
+    Voter,
+    /// It leads in this term.
+    Leader(u64),
 }
 
 /// Data for forming or joining a cluster.
@@ -111,13 +136,23 @@ impl Gossip {
         put_varint(out, self.clock.nanos());
         put_varint(out, self.incarnation);
         encode_cluster(self.cluster, out);
-        put_varint(out, self.advertised.epoch);
-        put_varint(out, self.advertised.unfinished);
-        for fingerprint in [
-            self.advertised.topology_fingerprint,
-            self.advertised.buckets_fingerprint,
-            self.members_fingerprint,
+        let advertised = self.advertised;
+        let role = match advertised.role {
+            Role::Learner => 0,
+            Role::Voter => 1,
+            Role::Leader(term) => 1 + term,
+        };
+        for number in [
+            advertised.edition.generation,
+            advertised.edition.index,
+            advertised.edition.mark.into(),
+            advertised.epoch,
+            advertised.unfinished,
+            role,
         ] {
+            put_varint(out, number);
+        }
+        for fingerprint in [advertised.replica, self.members_fingerprint] {
             out.extend_from_slice(&fingerprint.to_le_bytes());
         }
         if let Some(members) = &self.members {
@@ -151,10 +186,19 @@ impl Gossip {
             hears_you: flags & HEARS_YOU != 0,
             pace,
             advertised: Advertised {
+                edition: Edition {
+                    generation: reader.varint("generation")?,
+                    index: reader.varint("index")?,
+                    mark: u16::try_from(reader.varint("mark")?).map_err(|_| reader.malformed("mark"))?,
+                },
                 epoch: reader.varint("epoch")?,
                 unfinished: reader.varint("unfinished work")?,
-                topology_fingerprint: fingerprint(reader)?,
-                buckets_fingerprint: fingerprint(reader)?,
+                role: match reader.varint("role")? {
+                    0 => Role::Learner,
+                    1 => Role::Voter,
+                    number => Role::Leader(number - 1),
+                },
+                replica: fingerprint(reader)?,
             },
             members_fingerprint: fingerprint(reader)?,
             members: if flags & HAS_MEMBERS == 0 {

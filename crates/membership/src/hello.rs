@@ -158,15 +158,6 @@ pub enum HelloError {
         /// The cluster that this node voted for.
         ours: ClusterId,
     },
-    /// This node was restored, and has worked with a ring that lacks the peer.
-    #[error(
-        "{name} was added after the backup that this node was restored from, and the restored nodes have gone on without it; joining would \
-         delete writes that only {name} has; stop all such nodes, and see \"Restoring all nodes\" in the runbook"
-    )]
-    AddedAfterBackup {
-        /// The peer.
-        name: NodeName,
-    },
     /// The hello has a number that no node can have reached.
     #[error("the hello of {name} has a number that no node can have reached")]
     Implausible {

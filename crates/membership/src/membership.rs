@@ -392,9 +392,16 @@ impl Membership {
         self.ring = members;
     }
 
-    /// Sets this node's versions of the ring and the bucket declarations. They go out with the next heartbeat.
+    /// Sets what this node says about the metadata. That goes out with the next heartbeat.
     pub fn advertise(&mut self, advertised: Advertised) {
         self.advertised = advertised;
+    }
+
+    /// Sends these peers gossip now, because they wait for what this node advertises.
+    pub fn tell(&mut self, now: Instant, peers: impl IntoIterator<Item = NodeId>, out: &mut Vec<Action>) {
+        self.begin(now, out);
+        self.send_now.extend(peers);
+        self.finish(now, out);
     }
 }
 
@@ -483,8 +490,11 @@ impl Membership {
         self.peers.get(&node).and_then(|peer| self.problem_with(peer))
     }
 
-    /// A peer's versions of the ring and the bucket declarations, from its last message.
+    /// What a peer has advertised in its last message, or what this node advertises.
     pub fn advertised_by(&self, node: NodeId) -> Option<Advertised> {
+        if node == self.id {
+            return Some(self.advertised);
+        }
         self.peers.get(&node)?.advertised
     }
 

@@ -19,6 +19,12 @@ impl Secret {
         &self.0
     }
 
+    /// A number above 0 that identifies the secret's data directory, and does not reveal the secret.
+    pub fn directory(&self) -> u64 {
+        let derived = blake3::derive_key("annulus 2027 data directory", &self.0);
+        u64::from_le_bytes(*derived.first_chunk().expect("it has 32 bytes")).max(1)
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }

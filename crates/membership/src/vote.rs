@@ -61,11 +61,6 @@ impl Vote {
         self.partitions
     }
 
-    /// The founders as members, sorted by name.
-    pub fn members(&self) -> Vec<Member> {
-        self.founders.iter().map(|founder| founder.member.clone()).collect()
-    }
-
     /// The hash of the vote.
     pub fn digest(&self) -> Digest {
         Digest(self.derive("annulus 2026 first formation: vote"))

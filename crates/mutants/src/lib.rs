@@ -127,10 +127,6 @@ mutants! {
     SplitUndone,
     /// The parts of a split do not inherit the recovery of the whole.
     SplitEndsRecovery,
-    /// A declaration moves a bucket by what it leaves out.
-    DefaultsUndoMove,
-    /// A node refuses to recover the ring while an earlier proposal of its own is undecided.
-    RecoveryPutOff,
     /// A new owner of a partition serves it without having copied its data.
     GainedTrusted,
     /// A ring change enters its next stage although some nodes do not know the present one.
@@ -145,14 +141,8 @@ mutants! {
     NothingTakenBack,
     /// When a change is cancelled while the new owners copy, they delete their copies, although the old owners may have lost theirs.
     CopiesNotGivenBack,
-    /// A change ends because voters have accepted that, although the only owner that stays has lost its disk since.
-    EndedWithoutOwner,
-    /// A node goes on asking the voters to give up a member, although it has heard that member again.
-    ReturnedMemberGivenUp,
-    /// A proposer adopts the loss of a member from an old vote, although nobody asks for that loss any more.
-    StaleVoteAdopted,
-    /// A node takes any later ring, even one that undoes what its own ring has done.
-    ForkTaken,
+    /// A node takes the metadata of another generation, although that lacks some of its own decisions.
+    ForeignMetadataTaken,
     /// The only owner that stays does not check its records before the others delete theirs.
     LastCopyTrusted,
     /// When a partition loses copies, the owners that stay do not ask those that leave.
@@ -191,8 +181,10 @@ mutants! {
     CrossesForEachOwner,
     /// After a restart, a node counts from then how long another region has been away.
     RestartForgetsLag,
-    /// An edit of an account's rights restores a token that was replaced at the same time.
-    EditRestoresToken,
+    /// A command takes effect although another decision about its subject has come first.
+    OvertakenCommandApplied,
+    /// Nodes take writes for a bucket that is about to get another placement.
+    SealIgnored,
     /// The explanation of a key calls an owner current that has missed a delete.
     MissedDeleteUnexplained,
     /// A source does not tell a link for all buckets which of them have changed.

@@ -1,107 +1,98 @@
-//! The buckets, consumers, accounts and links of the cluster. Every node stores all of them.
+//! The buckets, accounts, links and consumers of the cluster. Every node stores all of them. The data path only reads them.
 //!
-//! Each kind is a [`Record`] in a [`Table`]. Nodes that have merged the same records have the same tables. The data path only reads the
-//! catalog. A merge returns what to store and what to send, and the caller does that.
+//! The log decides the [`Metadata`]. Consumers, revocations and the progress of links travel by gossip, because they must change while there is no
+//! majority.
 
 mod access;
 mod buckets;
-mod consumers;
 mod eras;
 pub(crate) mod format_6;
-mod holds;
-mod link_records;
+pub(crate) mod gossiped;
 mod link_reports;
 pub(crate) mod link_state;
 mod links;
 pub(crate) mod origins;
-mod reservations;
+pub(crate) mod seals;
 mod shown_links;
-mod table;
 
-use annulus_protocol::{AccessRecord, BucketRecord, ConsumerRecord, Message};
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulus_coordinator::Revocation;
+use annulus_metadata::{Metadata, Part, Table};
+use annulus_protocol::{AccountRecord, BucketRecord, ConsumerRecord, Message};
 use annulus_ring::NodeId;
+use bytes::Bytes;
 
 use self::access::ShownAccess;
-pub(crate) use self::access::{account_view, latest_edit};
+pub(crate) use self::access::account_view;
 pub(crate) use self::buckets::default_config;
-pub(crate) use self::holds::Hold;
-use self::holds::Holds;
 pub(crate) use self::link_reports::{MAX_PARTS, QUIET_CHECKPOINT};
 use self::links::KnownLinks;
 pub(crate) use self::links::{BucketLink, ClusterLink};
-use self::reservations::Reservations;
-pub(crate) use self::table::{Record, Table, last_version_at, wall_ms_of};
-use crate::stored::{Lookup, Named, OpenError};
+pub(crate) use self::seals::why_sealed;
+use crate::outbox::Outbox;
+use crate::stored::{Lookup, OpenError};
 
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
-    buckets: Table<BucketRecord>,
+    metadata: Metadata,
     consumers: Table<ConsumerRecord>,
-    access: Table<AccessRecord>,
+    revocations: Table<Revocation>,
+    /// The fingerprint of each peer's revocations.
+    revocations_of_peers: BTreeMap<NodeId, u64>,
     links: KnownLinks,
     shown: ShownAccess,
-    holds: Holds,
-    reservations: Reservations,
     /// Whether the runners of links have yet to react to a change.
     have_links_changed: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Buckets,
-    Consumers,
-    Access,
-    Links,
-}
-
-/// A merge has changed a table.
-#[derive(Debug)]
-pub(crate) struct Changed {
-    pub(crate) kind: Kind,
-    /// What the caller must store.
-    pub(crate) stored: Named,
-}
-
 impl Catalog {
     pub(crate) fn load(get: Lookup<'_>) -> Result<Catalog, OpenError> {
+        let metadata = load_metadata(get)?;
         Ok(Catalog {
-            buckets: Table::load(get)?,
-            consumers: Table::load(get)?,
-            access: Table::load(get)?,
-            links: KnownLinks::load(get)?,
-            holds: Holds::load(get)?,
+            consumers: gossiped::load(get)?,
+            revocations: gossiped::load(get)?,
+            links: KnownLinks::load(get, metadata.links())?,
+            metadata,
             ..Catalog::default()
         })
     }
 
+    pub(crate) fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
     pub(crate) fn buckets(&self) -> &Table<BucketRecord> {
-        &self.buckets
+        self.metadata.buckets()
+    }
+
+    pub(crate) fn accounts(&self) -> &Table<AccountRecord> {
+        self.metadata.accounts()
     }
 
     pub(crate) fn consumers(&self) -> &Table<ConsumerRecord> {
         &self.consumers
     }
 
-    pub(crate) fn access(&self) -> &Table<AccessRecord> {
-        &self.access
+    pub(crate) fn revocations(&self) -> &Table<Revocation> {
+        &self.revocations
     }
 
     pub(crate) fn links(&self) -> &KnownLinks {
         &self.links
     }
 
-    /// Joins the records with the known ones.
-    pub(crate) fn merge<R: Record>(&mut self, records: Vec<R>) -> Option<Changed> {
-        let table = R::TABLE(self);
-        let stored = table.merge(records).then(|| (R::STORED_AS, table.encoded()))?;
-        if R::KIND == Kind::Access {
+    /// Changes the metadata. `change` returns the parts that it has changed, and so does this.
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut Metadata) -> BTreeSet<Part>) -> BTreeSet<Part> {
+        let changed = change(&mut self.metadata);
+        if changed.contains(&Part::Accounts) {
             self.shown.invalidate();
         }
-        if R::KIND == Kind::Links {
-            self.links.derive();
+        if changed.contains(&Part::Links) {
+            self.links.set_records(self.metadata.links());
             self.have_links_changed = true;
         }
-        Some(Changed { kind: R::KIND, stored })
+        changed
     }
 
     /// Whether a link has changed since the last call.
@@ -109,18 +100,31 @@ impl Catalog {
         std::mem::take(&mut self.have_links_changed)
     }
 
-    /// Merges a record that a peer declares. Also returns the known record if that [corrects](Record::corrects) it.
-    pub(crate) fn merge_declared<R: Record>(&mut self, record: &R) -> (Option<Changed>, Option<Message>) {
-        let changed = self.merge(vec![record.clone()]);
-        let known = R::TABLE(self)
-            .get(&record.name())
-            .filter(|known| known.corrects(record));
-        (changed, known.map(|known| R::MESSAGE(vec![known.clone()])))
+    /// Sends all metadata to a peer that may lack some, unless it has got them a moment ago.
+    pub(crate) fn send_metadata(&self, outbox: &mut Outbox, to: NodeId) {
+        if outbox.is_metadata_due(to, self.metadata.edition()) {
+            outbox.send(to, Message::Metadata(self.metadata.encode()));
+        }
     }
+}
 
-    /// Notes a peer's fingerprint of a table. Returns the table if the peer may lack some of its records.
-    pub(crate) fn compare<R: Record>(&mut self, peer: NodeId, fingerprint: u64) -> Option<&Table<R>> {
-        let table = R::TABLE(self);
-        table.compare(peer, fingerprint).then_some(table)
+fn load_metadata(get: Lookup<'_>) -> Result<Metadata, OpenError> {
+    let mut parts = <[Bytes; Part::ALL.len()]>::default();
+    for (bytes, part) in parts.iter_mut().zip(Part::ALL) {
+        *bytes = get(part.name())?.unwrap_or_default();
     }
+    Metadata::from_parts(parts).map_err(|(part, detail)| OpenError::Record {
+        name: part.name(),
+        detail,
+    })
+}
+
+/// When a record of this version was made, in milliseconds since the Unix epoch.
+pub(crate) fn wall_ms_of(version: u64) -> u64 {
+    version >> 16
+}
+
+/// The greatest version that is made in this millisecond.
+pub(crate) fn last_version_at(wall_ms: u64) -> u64 {
+    (wall_ms << 16) | u64::from(u16::MAX)
 }

@@ -6,7 +6,6 @@
 pub(crate) mod disk_space;
 pub(crate) mod distance;
 pub(crate) mod epoch;
-pub(crate) mod forks;
 mod full_connections;
 pub(crate) mod generations;
 mod groups;
@@ -15,18 +14,18 @@ pub(crate) mod members;
 pub(crate) mod records;
 pub(crate) mod regions;
 pub(crate) mod ring;
-mod rivals;
 mod silence;
 mod startup;
 mod time;
 mod token;
-pub(crate) mod votes;
+mod voters;
 pub(crate) mod vouching;
 
 use std::collections::BTreeSet;
 
 use annulus_causality::Instant;
 use annulus_membership::{MemberRecord, Membership, Secret, next_incarnation};
+use annulus_metadata::{Lineage, Metadata};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Member, NodeId};
 use rand::RngExt;
@@ -34,17 +33,14 @@ use rand::rngs::StdRng;
 
 use self::disk_space::DiskSpace;
 use self::epoch::EpochConfirmation;
-use self::forks::Forks;
 use self::full_connections::FullConnections;
 use self::generations::Generations;
 use self::records::Memory;
 use self::regions::RoundTrips;
-use self::ring::{DurableTopology, Formed};
-use self::rivals::Rival;
+use self::ring::Formed;
 use self::silence::Silence;
 use self::startup::STARTUP_WAIT;
 use self::time::ClusterTime;
-use self::votes::Votes;
 use self::vouching::Vouches;
 use crate::outbox::Outbox;
 use crate::settings::{Now, Settings};
@@ -58,7 +54,6 @@ pub(crate) struct Cluster {
     started: Instant,
     /// A restarted node waits for its peers until then; `None` once it serves.
     startup_ends_at: Option<Instant>,
-    knows_declarations: bool,
     vouches: Vouches,
 
     /// The time of the current input. Its wall clock is corrected by [`ClusterTime`].
@@ -72,12 +67,12 @@ pub(crate) struct Cluster {
     disk_space: DiskSpace,
 
     formed: Option<Formed>,
-    durable_topology: DurableTopology,
+    /// That of the [metadata](crate::catalog::Catalog::metadata).
+    lineage: Lineage,
+    /// See [`Secret::directory`].
+    directory: u64,
     epoch_confirmation: EpochConfirmation,
     generations: Generations,
-    forks: Forks,
-    votes: Votes,
-    rivals: Vec<Rival>,
     absent: BTreeSet<NodeId>,
 }
 
@@ -85,6 +80,7 @@ impl Cluster {
     /// Begins a new incarnation. Also returns the last one that the records know, or 0.
     pub(crate) fn open(
         settings: Settings,
+        metadata: &Metadata,
         records: &mut impl Records,
         outbox: &mut Outbox,
         rng: &mut StdRng,
@@ -99,7 +95,7 @@ impl Cluster {
         let secret = memory.secret.unwrap_or_else(|| Secret::new(rng.random()));
         records::put_incarnation(records, incarnation);
         records::put_secret(records, &secret);
-        let known = memory.known.as_ref().zip(memory.topology);
+        let known = memory.known.as_ref().zip(metadata.ring().cloned());
         let formed = known.map(|(known, topology)| Formed::new(me, known.cluster, &known.key, topology));
         let in_ring = formed.as_ref().and_then(|formed| formed.topology.member(me));
         let own = membership_settings(&settings, in_ring, incarnation);
@@ -109,7 +105,6 @@ impl Cluster {
             incarnation,
             started: now.monotonic,
             startup_ends_at: formed.is_some().then(|| now.monotonic + STARTUP_WAIT),
-            knows_declarations: formed.is_none(),
             vouches: Vouches::default(),
             now,
             time: ClusterTime::starting(now),
@@ -118,13 +113,11 @@ impl Cluster {
             round_trips: RoundTrips::default(),
             full_connections: FullConnections::default(),
             disk_space: DiskSpace::default(),
-            durable_topology: formed.as_ref().map(Formed::identity).unwrap_or_default(),
             formed,
+            lineage: metadata.lineage().clone(),
+            directory: secret.directory(),
             epoch_confirmation: EpochConfirmation::default(),
             generations: Generations::new(memory.is_kept_out),
-            forks: Forks::default(),
-            votes: memory.votes,
-            rivals: memory.rivals,
             absent: BTreeSet::new(),
         };
         if memory.is_restored || cluster.settings.is_restored {
@@ -139,6 +132,10 @@ impl Cluster {
 
     pub(crate) fn me(&self) -> NodeId {
         self.me
+    }
+
+    pub(crate) fn directory(&self) -> u64 {
+        self.directory
     }
 
     pub(crate) fn incarnation(&self) -> u64 {

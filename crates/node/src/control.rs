@@ -8,33 +8,29 @@ pub(crate) mod backup;
 pub(crate) mod bucket;
 mod bucket_config;
 pub(crate) mod ceiling;
+pub(crate) mod changes;
 pub(crate) mod consumer;
-pub(crate) mod declare;
 pub(crate) mod declaring;
-pub(crate) mod holding;
+pub(crate) mod gossiped;
 pub(crate) mod inspect;
 pub(crate) mod links;
 pub(crate) mod list_buckets;
-pub(crate) mod merging;
+pub(crate) mod log;
+pub(crate) mod metadata;
 pub(crate) mod peers;
 mod quiet;
 pub(crate) mod ring_change;
-pub(crate) mod topology;
 pub(crate) mod views;
-
-use std::collections::VecDeque;
 
 use annulus_coordinator::{ChangesRequest, Failure, KeyRequest, ListRequest, Reply};
 use annulus_membership::Action;
 use annulus_ring::NodeId;
 use rand::rngs::StdRng;
 
-use self::bucket::on_checked;
-use self::declaring::Declaring;
 use self::inspect::Overviews;
 use self::links::Links;
+use self::log::Log;
 use self::quiet::News;
-use self::ring_change::RingChanges;
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::data::request::{ForControl, failure_of_lost_task};
@@ -42,6 +38,7 @@ use crate::data::store::Store;
 use crate::data::{Context, DataPath};
 use crate::outbox::Outbox;
 use crate::requester::{Requester, TaskId};
+use crate::task::Load;
 use crate::task::{AnyTask, Tasks};
 
 /// What a handler of the control plane works with. A function that needs only one or two of these takes just those.
@@ -54,14 +51,12 @@ pub(crate) struct Control<'a> {
     pub(crate) data: &'a mut DataPath,
     /// Operators' requests in progress.
     pub(crate) tasks: &'a mut Tasks<dyn Behaviour>,
-    /// Declarations that have finished a step, and have not begun the next one yet.
-    pub(crate) resumed: &'a mut VecDeque<Declaring>,
+    pub(crate) log: &'a mut Log,
 }
 
 /// The parts of the control plane. Each one keeps the state of its own work in progress.
 #[derive(Debug, Default)]
 pub(crate) struct ControlPlane {
-    pub(crate) ring_changes: RingChanges,
     pub(crate) links: Links,
     pub(crate) overviews: Overviews,
     /// As of the last heartbeat.
@@ -91,21 +86,22 @@ impl ControlPlane {
     pub(crate) fn react(&mut self, control: &mut Control<'_>) {
         if control.store.failure().is_some() {
             control.end_all();
+            control.log.has_work |= control.log.notices_failure(control.cluster);
             self.overviews.end_all(control);
         }
         loop {
-            self.ring_changes.resume(control);
             if control.catalog.take_links_changed() {
                 self.links.assign(control);
             }
             match control.data.requests.next_reply_for_control() {
                 Some(ForControl::Link(number, reply)) => self.links.on_reply(control, number, reply),
-                Some(ForControl::Declaration(id, reply)) => on_checked(control, id, reply),
+                Some(ForControl::Declaration(id, reply)) => changes::on_listed(control, id, reply),
                 None if self.links.ask_feeds(control) => {}
                 None => break,
             }
         }
-        control.data.requests.control_load = control.tasks.load();
+        let (tasks, waited_for) = (control.log.changes.len(), control.log.changes.len());
+        control.data.requests.control_load = control.tasks.load() + Load { tasks, waited_for };
     }
 }
 
@@ -131,7 +127,7 @@ impl Control<'_> {
             rng: self.rng,
             data: self.data,
             tasks: self.tasks,
-            resumed: self.resumed,
+            log: self.log,
         }
     }
 

@@ -7,13 +7,13 @@ pub(crate) mod metrics;
 mod needs;
 mod waiting;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Access, Recording};
 use annulus_membership::{Action, Contact, Hello, HelloError, MemberRecord, Membership, WallClock};
+use annulus_metadata::Metadata;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, Topology};
 use rand::SeedableRng;
@@ -24,9 +24,8 @@ use self::metrics::{MetricsSnapshot, Usage};
 use crate::catalog::{Catalog, format_6};
 use crate::cluster::Cluster;
 use crate::control::ceiling::check_numbers_of;
-use crate::control::declaring::Declaring;
-use crate::control::holding::follow_up_holds;
-use crate::control::topology::{advertise, confirm_epoch, log_ignored_options, note_cluster};
+use crate::control::log::Log;
+use crate::control::metadata::{advertise, confirm_epoch, log_ignored_options, note_cluster};
 use crate::control::views::recording_view;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::data::store::{Commit, Store};
@@ -51,8 +50,7 @@ pub struct Node {
     plane: ControlPlane,
     /// See [`Control::tasks`].
     tasks: Tasks<dyn Behaviour>,
-    /// See [`Control::resumed`].
-    resumed: VecDeque<Declaring>,
+    log: Log,
     lanes: Lanes,
     /// When [`Node::each_second`] is due.
     next_second: Instant,
@@ -69,9 +67,12 @@ impl Node {
         let has_old_data = replica.last_batch() > 0;
         format_6::convert(&mut replica)?;
         let catalog = Catalog::load(&|name| replica.get(name))?;
-        let (cluster, last_incarnation) = Cluster::open(settings, &mut replica, &mut outbox, &mut rng, now)?;
+        let (cluster, last_incarnation) =
+            Cluster::open(settings, catalog.metadata(), &mut replica, &mut outbox, &mut rng, now)?;
+        let mut store = Store::open(replica, &cluster, &catalog, last_incarnation)?;
         let mut node = Node {
-            store: Store::open(replica, &cluster, &catalog, last_incarnation)?,
+            log: Log::open(&cluster, &mut store, &mut rng)?,
+            store,
             data: DataPath::starting(now, &mut rng, has_old_data),
             cluster,
             catalog,
@@ -79,7 +80,6 @@ impl Node {
             rng,
             plane: ControlPlane::default(),
             tasks: Tasks::default(),
-            resumed: VecDeque::new(),
             lanes: Lanes::default(),
             next_second: now.monotonic + SECOND,
         };
@@ -119,7 +119,7 @@ impl Node {
             rng: &mut self.rng,
             data: &mut self.data,
             tasks: &mut self.tasks,
-            resumed: &mut self.resumed,
+            log: &mut self.log,
         };
         (&mut self.plane, control)
     }
@@ -222,6 +222,10 @@ impl Node {
     /// is running.
     pub fn finish(&mut self, now: Now) {
         self.set_time(now);
+        if self.log.has_work {
+            self.with_control(ControlPlane::run_log);
+            self.react();
+        }
         self.catalog.refresh_access(&self.cluster);
         if self.data.requests.groups.has_work() {
             let (data, cx) = &mut self.data_path();
@@ -261,6 +265,7 @@ impl Node {
             data.forgetting.next_deadline(&self.store, &self.catalog),
             Some(data.expiry.next_deadline()),
             self.tasks.next_timer(),
+            self.log.next_deadline(&self.cluster),
             self.lanes.next_deadline(),
             self.plane.links.next_deadline(),
             Some(self.next_second),
@@ -305,6 +310,7 @@ impl Node {
         }
 
         let (plane, control) = &mut self.control_plane();
+        control.log.on_deadline(now);
         plane.links.on_deadline(control);
         while let Some(task) = control.tasks.take_due(now) {
             task.on_timer(plane, control);
@@ -334,9 +340,9 @@ impl Node {
         data.requests.groups.each_second(cx);
 
         let (plane, control) = &mut self.control_plane();
-        plane.ring_changes.round(control);
+        control.cluster.note_absent();
+        control.log.each_second(control.cluster);
         plane.links.each_second(control);
-        follow_up_holds(control);
         control.store.note_followers(control.catalog);
     }
 
@@ -415,7 +421,7 @@ impl Node {
         check_numbers_of(&self.cluster, answer)?;
         match self.cluster.membership().check_answer(contact, answer) {
             Err(HelloError::AnotherAnswers { .. }) if planted(Mutant::AddressTrusted) => Ok(()),
-            checked => checked.and_then(|()| self.store.check_not_added_later(&self.cluster, answer)),
+            checked => checked,
         }
     }
 
@@ -452,6 +458,11 @@ impl Node {
     /// The ring that this node uses. `None` if it knows no cluster yet.
     pub fn topology(&self) -> Option<&Topology> {
         self.cluster.topology()
+    }
+
+    /// What the cluster has decided, as far as this node knows.
+    pub fn metadata(&self) -> &Metadata {
+        self.catalog.metadata()
     }
 
     /// Whether this node hears a peer, and is connected to it.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::EventKind;
+use annulus_membership::Edition;
 use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
@@ -21,6 +22,8 @@ use crate::settings::Settings;
 /// The same kind of warning is logged at most once in this time.
 const WARN_AGAIN: Duration = Duration::from_secs(30);
 
+/// A peer gets the same metadata at most once in this time, however many of its requests show that it is behind.
+const SEND_METADATA_AGAIN: Duration = Duration::from_millis(400);
 /// A buffer that a burst has grown keeps room for this many effects.
 const KEPT_EFFECTS: usize = 1024;
 
@@ -35,6 +38,8 @@ pub(crate) struct Outbox {
     last_receiver: Option<NodeId>,
     /// When each kind of warning was logged last.
     warned: BTreeMap<&'static str, Instant>,
+    /// The metadata that each peer was sent last, and when.
+    sent_metadata: BTreeMap<NodeId, (Edition, Instant)>,
     me: NodeId,
     /// The time of the current input.
     now: Instant,
@@ -50,6 +55,7 @@ impl Outbox {
             effects: Vec::new(),
             last_receiver: None,
             warned: BTreeMap::new(),
+            sent_metadata: BTreeMap::new(),
             me: NodeId::of(&settings.name),
             now,
             slow_request: settings.slow_request,
@@ -96,6 +102,16 @@ impl Outbox {
         self.record_message(EventKind::Sent, to, &message);
         self.effects.push(Effect::Send { to, message });
         self.last_receiver = Some(to);
+    }
+
+    /// Whether to send a peer this metadata now. If so, it counts as sent.
+    pub(crate) fn is_metadata_due(&mut self, to: NodeId, edition: Edition) -> bool {
+        let sent = self.sent_metadata.get(&to);
+        let is_due = sent.is_none_or(|(sent, at)| *sent != edition || *at + SEND_METADATA_AGAIN <= self.now);
+        if is_due {
+            self.sent_metadata.insert(to, (edition, self.now));
+        }
+        is_due && to != self.me
     }
 
     pub(crate) fn log(&mut self, severity: Severity, text: String) {

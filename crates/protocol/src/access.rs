@@ -1,6 +1,6 @@
 //! The records of accounts and revoked certificates, and how two records of the same thing are joined.
 //!
-//! The join is commutative, associative and idempotent, so nodes that have received the same records agree. It never brings back what has
+//! The join is commutative, associative and idempotent, so linked clusters that have copied each other's accounts agree. It never brings back what has
 //! ended, whatever the clocks show:
 //!
 //! - A removal wins over every edit of the account, also over a later one.
@@ -53,7 +53,7 @@ impl AccountRecord {
     }
 }
 
-/// What every node stores about who may use the cluster. No record is ever deleted: a node that was away would bring back what it ended.
+/// The stored form of an account. Up to data format 6, revocations were stored among the accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessRecord {
     /// An account.

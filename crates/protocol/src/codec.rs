@@ -4,7 +4,6 @@
 //! the two always agree. Decoded byte strings are slices of the frame, not copies.
 
 mod access;
-mod ballot;
 mod catch_up;
 mod changes;
 mod closing;
@@ -16,7 +15,7 @@ mod replica;
 mod reply;
 mod request;
 mod stored;
-mod value;
+pub(crate) mod value;
 
 use annulus_causality::{DecodeError, Reader};
 use annulus_coordinator::Reply;
@@ -96,10 +95,7 @@ pub fn decode_reply(bytes: Bytes) -> Result<Reply, DecodeError> {
 }
 
 value::wire_enum!(Message {
-    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed, is_full, regions, access_fingerprint, links_fingerprint, losses, has_hints, vouching },
-    2 => Topology(topology),
-    3 => Buckets(records),
-    4 => Declare { request, record },
+    1 => Gossip { wall_millis, gossip, silent, consumers_fingerprint, is_epoch_confirmed, is_full, regions, revocations_fingerprint, losses, has_hints, vouching },
     5 => Declared { request },
     6 => Write(write),
     7 => WriteDone { request, result },
@@ -118,7 +114,6 @@ value::wire_enum!(Message {
     20 => CatchUp { request, wants },
     21 => CaughtUp { request, caught },
     22 => Closing { below, ballot, step },
-    23 => Ballot { epoch, ballot, step },
     24 => Changes { request, deadline, pull },
     25 => Changed { request, result },
     26 => ChangesNow { request },
@@ -131,25 +126,25 @@ value::wire_enum!(Message {
     33 => Echo { sent },
     34 => Echoed { sent },
     35 => ClocksWanted(partitions),
-    36 => Hold { request, bucket, rank },
-    37 => Release { bucket, rank },
-    38 => Access(records),
-    39 => DeclareAccess { request, record },
     40 => Inspect { request, question },
     41 => Inspected { request, finding },
-    42 => Links(records),
-    43 => DeclareLink { request, record },
     44 => LinkProgress(reports),
     45 => Groups(messages),
     46 => Leads(leads),
     47 => Ask(ask),
     48 => Told { request, attempt, told },
-    49 => StillHeld { bucket, rank },
     50 => Probe { request, epoch, placement, hash },
     51 => Probed { request, clocks },
     52 => ClusterProgress { link, report },
     53 => ListChanged { request, after },
     54 => ChangedListed { request, end, buckets },
+    55 => Metadata(metadata),
+    56 => Propose(command),
+    57 => Recover(command),
+    58 => Decided { after, index, command },
+    59 => Log { generation, envelope },
+    60 => Revocations(records),
+    61 => Revoke { request, record },
 });
 
 value::wire_struct!(RegionReport {
@@ -205,6 +200,8 @@ value::wire_struct!(PeerList {
     deadline,
     epoch,
     bucket,
+    placement,
+    seal,
     prefix,
     start,
     limit,

@@ -83,6 +83,8 @@ pub struct Ask {
     pub placement: Placement,
     /// The [version](crate::BucketRecord::version) of the bucket's declaration.
     pub declared: u64,
+    /// See [`PeerList::seal`](crate::PeerList::seal).
+    pub seal: Option<u64>,
     /// What is wanted.
     pub wish: Wish,
 }

@@ -31,6 +31,7 @@ pub use access::{AccessRecord, Account, AccountRecord, Edit};
 pub use catch_up::{Caught, CaughtObject, CaughtPart, ClockRange, PartitionClock, SUB_RANGES, StreamWant, Want};
 pub use changes::{Pull, PullFrom, Pulled};
 pub use closing::{ClosingStep, PartitionDots};
+pub use codec::value::{Tagged, Wire};
 pub use codec::{MessageError, decode_reply, encode_reply};
 pub use frame::{
     FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_SIBLINGS_BYTES, append_frame,
@@ -44,8 +45,8 @@ pub use links::{
     StandbyLink, origin_of,
 };
 pub use message::{
-    Asks, BallotStep, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, Rank, Refusal,
-    RequestId, Vouching, WireKey, WriteIdentity,
+    Asks, BucketRecord, ConsumerRecord, Delta, DeltaKind, HintOffer, Known, Message, Refusal, RequestId, Vouching,
+    WireKey, WriteIdentity,
 };
 pub use packed::{MAX_PART_BYTES, Packer, Unpacker};
 pub use peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Promise, Testimony};

@@ -13,7 +13,7 @@ pub fn origin_of(cluster: ClusterId, bucket: &Bucket, placement: Placement) -> O
     Origin(xxh3_64(&parts.concat()))
 }
 
-/// The declaration of a link. If nodes have different ones, the greatest [rank](LinkRecord::rank) wins.
+/// The declaration of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkRecord {
     /// The link's name.
@@ -23,8 +23,7 @@ pub struct LinkRecord {
     /// The node that received that change.
     pub by: NodeId,
     /// The `version` that added the link. A link that is removed and added again is another one.
-    ///
-    /// A removal has the `version` that removed it, so that it also outranks earlier links that its node has not heard of.
+    /// A removal has the `version` that removed it.
     pub created: u64,
     /// `None` if the link was removed.
     pub link: Option<Link>,
@@ -37,9 +36,7 @@ impl LinkRecord {
         known.filter(|since| *since > 0).unwrap_or(self.version)
     }
 
-    /// Its place among the records of its name. A change loses if its node has missed an addition, a removal, or a change of the role.
-    ///
-    /// The operator may have emptied the source since a removal, and a repair would drop the writes since a promotion.
+    /// Its place among the records of its name. Up to data format 6, a later one could be made in ignorance of an addition, a removal, or another role.
     pub fn rank(&self) -> impl Ord + use<> {
         (
             self.created,

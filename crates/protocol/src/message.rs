@@ -4,19 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_causality::{CausalContext, Dot, Instant, Object, Timestamp};
-use annulus_consensus::Ballot;
-use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, LinkName, LogEnd, Reply, Timeline};
-use annulus_membership::{Gossip, Witnessed};
+use annulus_consensus::log::Envelope;
+use annulus_coordinator::{BucketConfig, Consumer, ConsumerName, LinkName, LogEnd, Reply, Revocation, Timeline};
+use annulus_membership::{Edition, Gossip, Witnessed};
 use annulus_ring::{Bucket, Key, NodeId, PartitionId, Placement};
 use bytes::Bytes;
 
-use crate::access::AccessRecord;
 use crate::catch_up::{Caught, ClockRange, PartitionClock, Want};
 use crate::changes::{Pull, Pulled};
 use crate::closing::ClosingStep;
 use crate::groups::{Ask, GroupMessage, Leads, Told};
 use crate::inspect::{Finding, Question};
-use crate::links::{ClusterProgress, LinkProgress, LinkRecord};
+use crate::links::{ClusterProgress, LinkProgress};
 use crate::peer::{PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite};
 use crate::regions::RegionReport;
 
@@ -173,7 +172,7 @@ pub struct Vouching {
     pub vouched: Option<u64>,
 }
 
-/// A bucket's declaration. If nodes have different ones, the greatest [`Rank`] wins.
+/// A bucket's declaration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketRecord {
     /// The bucket.
@@ -186,8 +185,7 @@ pub struct BucketRecord {
     pub config: Option<BucketConfig>,
     /// The policies that the bucket has had before, if it has changed between `siblings` and `lww`. The earliest is first.
     pub eras: Vec<annulus_causality::Era>,
-    /// The version of the last declaration that has changed the bucket's placement. So a node that has missed
-    /// this change cannot undo it by a later declaration, which would hide all keys.
+    /// The version of the last declaration that has changed the bucket's placement.
     pub placed: u64,
     /// When an operator last changed the settings that links copy, in any cluster. 0 if they have always been the defaults. `None` means `version`.
     pub authored: Option<u64>,
@@ -195,25 +193,10 @@ pub struct BucketRecord {
     pub lacks_keys: bool,
 }
 
-/// The order of a bucket's declarations. The fields are those of [`BucketRecord`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank {
-    /// Not above `version`.
-    pub placed: u64,
-    /// When the declaration was made.
-    pub version: u64,
-    /// Where it was made.
-    pub by: NodeId,
-}
-
 impl BucketRecord {
-    /// Its place among the declarations of its bucket.
-    pub fn rank(&self) -> Rank {
-        Rank {
-            placed: self.placed.min(self.version),
-            version: self.version,
-            by: self.by,
-        }
+    /// Its place among the declarations of its bucket. Up to data format 6, a later one could be made in ignorance of another placement.
+    pub fn rank(&self) -> (u64, u64, NodeId) {
+        (self.placed.min(self.version), self.version, self.by)
     }
 }
 
@@ -256,10 +239,8 @@ pub enum Message {
         is_full: bool,
         /// How far other regions are behind. A receiver in another region hears only about its own. `None` if there is only one region.
         regions: Option<Box<RegionReport>>,
-        /// The fingerprint of the sender's accounts and revoked certificates.
-        access_fingerprint: u64,
-        /// The fingerprint of the sender's declarations of links.
-        links_fingerprint: u64,
+        /// The fingerprint of the sender's revoked certificates.
+        revocations_fingerprint: u64,
         /// When nodes of the cluster have lost data, as far as the sender knows.
         losses: annulus_coordinator::Losses,
         /// Whether the sender keeps hints.
@@ -267,44 +248,32 @@ pub enum Message {
         /// Whether the two nodes may keep their incarnations.
         vouching: Vouching,
     },
-    /// The sender's topology, encoded by [`annulus_ring::Topology::encode`]. Answers a node with an older one.
-    Topology(Bytes),
-    /// All bucket declarations. Answers gossip from a node with different ones.
-    Buckets(Vec<BucketRecord>),
-    /// Asks the receiver to store a new bucket declaration.
-    Declare {
-        /// The request number.
-        request: u64,
-        /// The declaration.
-        record: BucketRecord,
+    /// All metadata, for a node that is behind.
+    Metadata(Bytes),
+    /// Asks the leader of the metadata's log to decide this command.
+    Propose(Bytes),
+    /// Asks the receiver to give up its vote, so that a new generation can begin with this command.
+    Recover(Bytes),
+    /// The leader has applied a command.
+    Decided {
+        /// The metadata before it.
+        after: Edition,
+        /// Its place in the log.
+        index: u64,
+        /// The command.
+        command: Bytes,
     },
-    /// The declaration is stored, or the promise given.
+    /// A message between two replicas of the metadata's log.
+    Log {
+        /// See [`Edition::generation`].
+        generation: u64,
+        /// The message.
+        envelope: Box<Envelope>,
+    },
+    /// The consumer or the revocation is stored.
     Declared {
-        /// The number of the [`Message::Declare`] or [`Message::Hold`].
+        /// The number of the [`Message::DeclareConsumer`] or [`Message::Revoke`].
         request: u64,
-    },
-    /// Asks a node to store nothing more in a bucket until it is declared. The answer is [`Message::Declared`].
-    Hold {
-        /// The request number.
-        request: u64,
-        /// The bucket.
-        bucket: Bucket,
-        /// Of the declaration that is to come.
-        rank: Rank,
-    },
-    /// The declaration has failed, and the bucket takes writes again.
-    Release {
-        /// The bucket.
-        bucket: Bucket,
-        /// Of that declaration.
-        rank: Rank,
-    },
-    /// The sender still waits for a declaration. The receiver sends a record that settles it, or [`Message::Release`], or else waits too.
-    StillHeld {
-        /// The bucket.
-        bucket: Bucket,
-        /// Of that declaration.
-        rank: Rank,
     },
     /// Asks a replica to store a delta.
     Write(PeerWrite),
@@ -378,23 +347,14 @@ pub enum Message {
         /// The consumer.
         record: ConsumerRecord,
     },
-    /// Accounts and revoked certificates that the receiver may lack.
-    Access(Vec<AccessRecord>),
-    /// Asks a node to store a change of an account, or a revocation. The answer is [`Message::Declared`].
-    DeclareAccess {
+    /// All revoked certificates that the sender knows. Answers a node whose fingerprint differs.
+    Revocations(Vec<Revocation>),
+    /// Asks a node to store a revocation. The answer is [`Message::Declared`].
+    Revoke {
         /// The request number.
         request: u64,
-        /// The record after the change.
-        record: Box<AccessRecord>,
-    },
-    /// All declarations of links to other clusters. Answers a node whose fingerprint differs.
-    Links(Vec<LinkRecord>),
-    /// Asks a node to store the declaration of a link. The answer is [`Message::Declared`].
-    DeclareLink {
-        /// The request number.
-        request: u64,
-        /// The declaration.
-        record: Box<LinkRecord>,
+        /// The revocation.
+        record: Revocation,
     },
     /// How far some links have come.
     LinkProgress(Vec<LinkProgress>),
@@ -576,39 +536,4 @@ pub enum Message {
         /// The answer.
         told: Told,
     },
-    /// A step in deciding the next topology.
-    Ballot {
-        /// The epoch of the topology that is being decided.
-        epoch: u64,
-        /// The attempt.
-        ballot: Ballot,
-        /// The step.
-        step: BallotStep,
-    },
-}
-
-/// A step in deciding the next topology. A proposer sends the first two, and the voters answer with the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BallotStep {
-    /// Ignore earlier ballots from now on.
-    Prepare,
-    /// Accept this topology.
-    Accept {
-        /// The encoded topology.
-        topology: Bytes,
-    },
-    /// The voter will ignore earlier ballots.
-    Promised {
-        /// The topology that it has accepted last, and in which ballot.
-        accepted: Option<(Ballot, Bytes)>,
-    },
-    /// The voter has accepted the topology.
-    Accepted,
-    /// The voter has promised to ignore this ballot.
-    Refused {
-        /// The ballot that it has promised.
-        promised: Ballot,
-    },
-    /// The voter has lost its disk. It will vote when it has asked the other voters.
-    Forgotten,
 }

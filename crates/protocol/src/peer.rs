@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use annulus_causality::{Abridged, Dot, Instant, Object};
 use annulus_coordinator::{Durability, KeyRequest, Omit};
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
 
 use crate::message::{Asks, Delta, RequestId, WireKey, WriteIdentity};
@@ -121,6 +121,10 @@ pub struct PeerList {
     pub epoch: u64,
     /// The bucket.
     pub bucket: Bucket,
+    /// Its placement, as the sender knows it.
+    pub placement: Placement,
+    /// Its seal, as the sender knows it. The receiver must know the same.
+    pub seal: Option<u64>,
     /// Return only keys with this prefix.
     pub prefix: Bytes,
     /// Return only keys from this one on, inclusive.

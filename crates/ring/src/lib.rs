@@ -68,6 +68,4 @@ pub use position::{MAX_HALVINGS, MAX_PARTITIONS, PartitionId, Partitions, Partit
 pub use preference::PreferenceList;
 pub use regions::{Regions, RegionsError};
 pub use ring::{MAX_REPLICAS, Ring, RingError, Shape};
-pub use topology::{
-    Dividing, Founder, Founding, Moves, PastChange, RingChange, Stage, Topology, follows_recovery, generation_of,
-};
+pub use topology::{Dividing, Founder, Founding, Moves, PastChange, RingChange, Stage, Topology};

@@ -28,13 +28,10 @@
 //! A change can also [divide the partitions](crate::Layout). It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Dividing`].
 
-mod fork;
 mod founding;
-mod generation;
 mod giving_back;
 mod last_copies;
 mod removal;
-mod skipping;
 mod voters;
 
 use crate::group::Group;
@@ -44,8 +41,6 @@ use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::founding::{Founder, Founding};
-pub use self::generation::generation_of;
-pub use self::skipping::follows_recovery;
 use crate::key::Bucket;
 use crate::member::{Member, NodeId};
 use crate::placement::Placement;
@@ -172,8 +167,7 @@ impl Topology {
         }
     }
 
-    /// The number of this topology. Each topology has the number of the one before it, plus 1. A recovery skips many numbers, and so does a new
-    /// [generation](Topology::generation).
+    /// The number of this topology: that of the one before it, plus 1.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -190,6 +184,11 @@ impl Topology {
             Some(change) if change.stage == Stage::ReadingNew => &change.next,
             _ => &self.ring,
         }
+    }
+
+    /// The ring that the change in progress replaces. Without a change, it is the only one.
+    pub fn old_ring(&self) -> &Ring {
+        &self.ring
     }
 
     /// The ring whose owners writes need in addition to those of [`Topology::ring`].

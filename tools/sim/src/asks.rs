@@ -3,7 +3,9 @@
 use std::num::NonZeroI64;
 
 use annulus_causality::{Change, ConflictPolicy, Element};
+use annulus_coordinator::{BucketPatch, BucketSpec, Patch};
 use annulus_coordinator::{KeyRequest, Level, Operation as Asked, Options, Request};
+use annulus_ring::Regions;
 use annulus_ring::{Bucket, Key};
 
 use crate::oracles::typed;
@@ -49,4 +51,28 @@ pub(crate) fn get_alone(bucket: &str, key: &str) -> Request {
         seen: None,
         idempotency: None,
     })
+}
+
+/// What `PUT /v1/buckets/{bucket}` asks for with these settings. With regions, it also names the home.
+pub(crate) fn declare(bucket: Bucket, spec: BucketSpec) -> Request {
+    fn named<T>(value: Option<T>) -> Patch<T> {
+        value.map_or(Patch::Keep, Patch::Set)
+    }
+    let regions = spec.regions.as_ref();
+    let home = |regions: &Regions| regions.home().map_or(Patch::Reset, |home| Patch::Set(home.to_owned()));
+    let patch = BucketPatch {
+        consistency: named(spec.consistency),
+        n: named(spec.n),
+        regions: named(regions.map(|regions| regions.iter().map(|(name, n)| (name.to_owned(), n)).collect())),
+        home: regions.map_or(Patch::Keep, home),
+        r: named(spec.r),
+        w: named(spec.w),
+        mode: named(spec.mode),
+        durability: named(spec.durability),
+        conflicts: named(spec.conflicts),
+        ttl: named(spec.ttl),
+        max_siblings: named(spec.max_siblings),
+        ..BucketPatch::default()
+    };
+    Request::PatchBucket(bucket, Box::new(patch))
 }

@@ -61,17 +61,13 @@ impl Connection {
             Message::Groups(_) => self.without_groups > 0,
             // These faults do not affect the other messages. There is no wildcard, so that each new message is considered here.
             Message::Gossip { .. }
-            | Message::Topology(_)
-            | Message::Buckets(_)
-            | Message::Declare { .. }
+            | Message::Metadata(_)
+            | Message::Propose(_)
+            | Message::Recover(_)
+            | Message::Decided { .. }
             | Message::Declared { .. }
-            | Message::Hold { .. }
-            | Message::Release { .. }
-            | Message::StillHeld { .. }
-            | Message::Access(_)
-            | Message::DeclareAccess { .. }
-            | Message::Links(_)
-            | Message::DeclareLink { .. }
+            | Message::Revocations(_)
+            | Message::Revoke { .. }
             | Message::LinkProgress(_)
             | Message::ClusterProgress { .. }
             | Message::ListChanged { .. }
@@ -105,7 +101,7 @@ impl Connection {
             | Message::Ask { .. }
             | Message::Told { .. }
             | Message::Closing { .. }
-            | Message::Ballot { .. } => false,
+            | Message::Log { .. } => false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! What the disks of a simulated world hold together, and what is lost with one of them.
 
 use annulus_causality::TokenKey;
+use annulus_metadata::{Metadata, Part};
 use annulus_node::Node;
 use annulus_ring::{NodeId, Partitions, Topology};
 use annulus_storage::Replica;
@@ -8,8 +9,9 @@ use annulus_storage::directory::Provenance;
 use bytes::Bytes;
 
 use crate::disk::Disk;
-use crate::faults::forked_ring::{Forks, note_fork};
+use crate::faults::forked_ring::Forks;
 use crate::losses::{LastCheck, Other};
+use crate::oracles::editions;
 use crate::oracles::moves;
 use crate::process::{Process, WITNESSED_WITHIN};
 use crate::world::{Death, World};
@@ -42,10 +44,7 @@ impl World {
 
     fn change_disk(&mut self, node: usize, check: LastCheck, change: impl FnOnce(&Disk)) {
         // A fork is no ring that must survive.
-        let chosen_epoch = |disk: &Disk| {
-            let topology = topology_on(disk, self.partitions).filter(|topology| !self.watch.forks.contains(topology));
-            topology.as_ref().map(Topology::epoch)
-        };
+        let chosen_epoch = |disk: &Disk| self.chosen_on(disk).and_then(|metadata| Some(metadata.ring()?.epoch()));
         let latest = chosen_epoch(&self.processes[node].disk);
         let knows_ring = |other: Other<'_>| {
             let epoch = chosen_epoch(other.disk);
@@ -59,6 +58,13 @@ impl World {
         // During a blackout, only the disks say who owns what, and in which region.
         let topology = latest_topology(&self.processes, &self.watch.forks).cloned();
         let topology = topology.or_else(|| self.stored_topology());
+        // Once the leader has proposed the end of a change, the owners that leave have handed their copies over.
+        let ended = |topology: &Topology| {
+            topology
+                .advance()
+                .filter(|next| Some(next.epoch()) == self.proposed_end)
+        };
+        let topology = topology.as_ref().and_then(ended).or(topology);
         self.losses
             .change(&disk, others, (&self.layout, topology.as_ref()), check, change);
         self.harm.nodes.insert(disk.owner());
@@ -80,15 +86,20 @@ impl World {
         }
     }
 
+    /// The metadata on a disk, unless it belongs to a fork.
+    fn chosen_on(&self, disk: &Disk) -> Option<Metadata> {
+        metadata_on(disk, self.partitions).filter(|metadata| !self.watch.forks.contains(metadata))
+    }
+
     /// The latest topology that any disk has, except for forks.
     pub(crate) fn stored_topology(&self) -> Option<Topology> {
         let stored = self
             .processes
             .iter()
-            .filter_map(|process| topology_on(&process.disk, self.partitions));
+            .filter_map(|process| self.chosen_on(&process.disk)?.ring().cloned());
         stored
-            .filter(|topology| !self.watch.forks.contains(topology))
-            .max_by_key(Topology::epoch)
+            .max_by_key(|topology| topology.epoch())
+            .map(|topology| (*topology).clone())
     }
 
     pub(crate) fn swap_disks(&mut self, one: usize, other: usize) {
@@ -104,7 +115,6 @@ impl World {
         let backup = process.backup.take().filter(|_| process.disk.open(process.id).is_ok());
         if let Some((_, backup)) = backup.filter(|(at, _)| at + WITNESSED_WITHIN <= now) {
             self.kill(node, Death::Killed);
-            let latest = ring_epoch(&self.processes[node].disk, self.partitions);
             self.lose(node, |disk| disk.become_copy_of(&backup));
             let process = &mut self.processes[node];
             // Some file systems cannot tell a copy from its original.
@@ -114,10 +124,11 @@ impl World {
             } else {
                 Provenance::Unknown
             };
-            if let Some((old, latest)) = topology_on(&process.disk, self.partitions).zip(latest)
+            if let Some(old) = metadata_on(&process.disk, self.partitions)
+                && old.ring().is_some_and(|ring| ring.voters() == [process.id].into())
                 && !process.is_restored()
             {
-                self.watch.epochs.put_back(process.id, &old, latest);
+                self.watch.editions.forgotten.insert(old.edition().generation);
             }
             self.losses.note_restore(self.processes[node].id);
             self.watch.noted_hints.retain(|(keeper, _), _| *keeper != node);
@@ -141,17 +152,45 @@ impl World {
 
     /// All disks are old copies. The ring has gone back with them, so its later epochs are free again.
     pub(crate) fn note_restored_ring(&mut self) {
-        self.watch.epochs = Default::default();
+        (self.watch.editions, self.watch.forks.chosen) = Default::default();
         if self.stored_epoch() < Some(self.epoch.0) {
             self.epoch.0 = 0;
         }
     }
 
-    /// If a node uses a new topology, notes which nodes it declares lost. The promises no longer cover writes that only they have.
-    pub(crate) fn note_topology(&mut self, node: usize) {
-        if note_fork(self, node) {
-            return;
+    /// Call this after each turn of a node. Returns whether its metadata has changed.
+    pub(crate) fn note_metadata(&mut self, node: usize) -> bool {
+        let process = &self.processes[node];
+        let Some(metadata) = process.node.as_ref().map(Node::metadata) else {
+            return false;
+        };
+        let noted = self.watch.editions.note(node, process.starts, metadata);
+        let has_changed = noted != Ok(false);
+        if has_changed {
+            let chosen = self.watch.forks.chosen.edition().generation;
+            let has_chosen = |process: &Process| {
+                let running = process.node.as_ref().map(|node| node.metadata().edition());
+                let edition = running.or_else(|| Some(metadata_on(&process.disk, self.partitions)?.edition()));
+                edition.is_some_and(|edition| edition.generation == chosen)
+            };
+            // The node that has begun a generation may have lost power before it told anybody.
+            let is_gone = || !self.processes.iter().any(has_chosen);
+            if self.watch.forks.choose(node, metadata.lineage(), is_gone) {
+                self.epoch.0 = 0;
+            }
         }
+        let is_fork = self.watch.forks.contains(metadata);
+        if let Err(detail) = noted {
+            self.violated(editions::PROMISE, detail);
+        }
+        if !is_fork {
+            self.note_topology(node);
+        }
+        has_changed
+    }
+
+    /// If a node uses a new topology, notes which nodes it declares lost. The promises no longer cover writes that only they have.
+    fn note_topology(&mut self, node: usize) {
         let topology = self.processes[node].node.as_ref().and_then(Node::topology);
         if topology.is_some_and(|it| {
             it.other_ring()
@@ -203,9 +242,10 @@ impl World {
 
 /// The latest topology that a running node uses, except for forks.
 fn latest_topology<'a>(processes: &'a [Process], forks: &Forks) -> Option<&'a Topology> {
-    let topologies = processes.iter().filter_map(|process| process.node.as_ref()?.topology());
-    topologies
-        .filter(|topology| !forks.contains(topology))
+    let nodes = processes.iter().filter_map(|process| process.node.as_ref());
+    nodes
+        .filter(|node| !forks.contains(node.metadata()))
+        .filter_map(Node::topology)
         .max_by_key(|topology| topology.epoch())
 }
 
@@ -224,12 +264,22 @@ fn topology_on(disk: &Disk, partitions: Partitions) -> Option<Topology> {
     Topology::decode(&node_record(disk, partitions, "ring")?).ok()
 }
 
-/// One of the records that a node keeps about itself and its cluster.
-fn node_record(disk: &Disk, partitions: Partitions, name: &str) -> Option<Bytes> {
+/// The lineage and the ring on a disk.
+fn metadata_on(disk: &Disk, partitions: Partitions) -> Option<Metadata> {
+    let replica = replica_on(disk, partitions)?;
+    let [ledger, ring] = [Part::Ledger, Part::Ring].map(|part| replica.get_meta(part.name()).ok().flatten());
+    Metadata::from_parts([ledger?, ring?, Bytes::new(), Bytes::new(), Bytes::new()]).ok()
+}
+
+fn replica_on(disk: &Disk, partitions: Partitions) -> Option<Replica<Disk>> {
     let disk = disk.copy();
     disk.mend();
-    let replica = Replica::open(disk, partitions).ok()?;
-    replica.get_meta(name).ok()?
+    Replica::open(disk, partitions).ok()
+}
+
+/// One of the records that a node keeps about itself and its cluster.
+fn node_record(disk: &Disk, partitions: Partitions, name: &str) -> Option<Bytes> {
+    replica_on(disk, partitions)?.get_meta(name).ok()?
 }
 
 /// The disks of all nodes but this one and those that were declared lost. Disks may be in each other's machines, so their owners count.

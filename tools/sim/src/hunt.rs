@@ -97,11 +97,6 @@ fn can_show(mutant: Mutant, plan: &Plan) -> bool {
         }
         Mutant::OldEpochAccepted => pauses_joiner_during_change(plan),
         Mutant::OldEpochTrusted => copies_disk_during_halving(plan),
-        Mutant::RecoveryPutOff => changes_ring_during_loss(plan),
-        // Clients must still write when the node is cut off.
-        Mutant::ReturnedMemberGivenUp | Mutant::StaleVoteAdopted => {
-            named(plan, "late-return").any(|fault| fault.at + fault.lasts / 2 < plan.length)
-        }
         Mutant::UnboundedLanes => plan.has_cold_reads && plan.max_tasks < 100,
         Mutant::FallbackOnSameMachine => plan.has_machines && plan.nodes > 4,
         Mutant::AlarmIgnored => plan.has_quiet_nodes && plan.nodes > 6,
@@ -129,12 +124,6 @@ fn named<'a>(plan: &'a Plan, name: &'a str) -> impl Iterator<Item = &'a PlannedF
 fn copies_disk_during_halving(plan: &Plan) -> bool {
     named(plan, "old-copy-alone")
         .any(|copy| named(plan, "halving").any(|halving| (halving.at..halving.at + SECOND).contains(&copy.at)))
-}
-
-/// Whether an operator changes the ring before the nodes have noticed that others are lost.
-fn changes_ring_during_loss(plan: &Plan) -> bool {
-    named(plan, "declared-lost")
-        .any(|loss| named(plan, "halving").any(|change| (loss.at..loss.at + SECOND).contains(&change.at)))
 }
 
 /// Whether a node outside the ring sleeps through a change of it.
@@ -176,7 +165,8 @@ fn scope(mutant: Mutant) -> Scope {
             Some(3),
         ),
         Mutant::TokenTrustedAlone => (&["administrators", "isolate"], &["registers"], Some(3)),
-        Mutant::EditRestoresToken => (&["administrators"], &["registers"], Some(3)),
+        Mutant::OvertakenCommandApplied => (&["redeclared"], &["registers"], Some(3)),
+        Mutant::SealIgnored => (&["redeclared"], &["registers"], Some(3)),
         Mutant::MissedDeleteUnexplained => (&["questions", "isolate", "no-catch-up"], &["cycles"], Some(3)),
         Mutant::ForgottenInOtherRing => (&["undone"], &["sessions"], Some(5)),
         Mutant::ForgottenIgnored => (&["isolate", "no-catch-up"], &["sessions"], Some(3)),
@@ -204,10 +194,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::GainedAfterOne | Mutant::LeavingNotAsked => (&["lone-writes"], &["registers", "own-keys"], Some(5)),
         Mutant::NothingTakenBack => (&["undone"], &["registers", "own-keys"], Some(7)),
         Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
-        Mutant::EndedWithoutOwner => (&["late-end"], &["registers", "own-keys"], Some(3)),
-        Mutant::ReturnedMemberGivenUp => (&["late-return"], &["registers", "cycles"], Some(4)),
-        Mutant::StaleVoteAdopted => (&["late-return"], &["registers", "cycles"], Some(3)),
-        Mutant::ForkTaken => (&["forked-ring"], &["registers", "own-keys"], Some(4)),
+        Mutant::ForeignMetadataTaken => (&["forked-ring"], &["registers", "own-keys"], Some(4)),
         Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
         Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
         Mutant::GainedTrusted => (
@@ -239,8 +226,6 @@ fn scope(mutant: Mutant) -> Scope {
             &["registers", "own-keys"],
             Some(3),
         ),
-        Mutant::DefaultsUndoMove => (&["moved-bucket"], &["registers"], Some(3)),
-        Mutant::RecoveryPutOff => (&["declared-lost", "halving"], &["registers"], Some(3)),
         Mutant::StageTooEarly => (&["ring-change", "isolate"], &["registers", "churn"], Some(5)),
         Mutant::OldEpochAccepted => (&["ring-change", "pause"], &["listings"], Some(5)),
         Mutant::TrimmedLogRead => (&["isolate"], &["own-keys", "listings"], Some(3)),

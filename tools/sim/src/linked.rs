@@ -156,7 +156,7 @@ impl Run<'_> {
                     conflicts: Some(conflicts),
                     ..BucketSpec::default()
                 };
-                self.insist(cluster, &Request::DeclareBucket(named(bucket), spec))?;
+                self.insist(cluster, &crate::asks::declare(named(bucket), spec))?;
             }
         }
         for &(source, follower) in shape

@@ -209,6 +209,7 @@ impl World {
         if let Err(detail) = self.watch.durable.sent((from, to), &message, disk, self.partitions) {
             self.violated("durable before said", format!("n{}: {detail}", from + 1));
         }
+        self.proposed_end = late_end::end_in(&message).or(self.proposed_end);
         if let Err(detail) = self.watch.epochs.sent((from, to), &message) {
             self.violated("old epochs are refused", format!("n{}: {detail}", from + 1));
         }

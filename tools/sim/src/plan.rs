@@ -301,6 +301,9 @@ impl Plan {
         }
         plan.draw_moves(scope);
         plan.has_init = seed % 5 == 2 && scope.faults.is_empty() && plan.linked.is_none();
+        if seed % 2 == 1 && scope.faults.is_empty() && plan.linked.is_none() && plan.backup.is_none() {
+            plan.vary_loss("administrators", faults::redeclared::NAME);
+        }
         match seed % 6 {
             _ if !scope.faults.is_empty() => {}
             1 | 4 => plan.vary_loss("declared-lost", late_return::NAME),

@@ -1,6 +1,7 @@
 //! Runs a plan: forms a cluster, starts clients and faults, heals all faults, and checks every promise.
 
 mod backup;
+mod declarations;
 mod forming;
 mod quiet;
 mod strong;
@@ -202,7 +203,7 @@ impl Run<'_> {
             let spec = spec.or_else(|| self.world.movable.contains(&bucket).then(Default::default));
             let Some(spec) = spec else { continue };
             self.world.watch.moves.note_declaration(&bucket, &spec);
-            let request = Request::DeclareBucket(bucket, spec);
+            let request = crate::asks::declare(bucket, spec);
             self.wait_until(FORMS_WITHIN, "a bucket is declared", |run| {
                 let reply = run.ask(0, request.clone());
                 if let (Some(Ok(Answer::Bucket(view))), Some(_)) = (&reply, regional) {
@@ -392,7 +393,7 @@ impl Run<'_> {
         self.check_eventually("owners agree", |world| owners::compare(world, &owned))?;
         self.check_eventually(access::PROMISE, access::check)?;
         self.report.converged_in = self.world.now - begin;
-        Ok(())
+        self.check_declarations()
     }
 
     fn is_recovered(&mut self) -> bool {

@@ -97,7 +97,6 @@ fn request(message: &Message) -> u64 {
         | Message::Changes { request, .. }
         | Message::Changed { request, .. }
         | Message::ChangesNow { request }
-        | Message::Declare { request, .. }
         | Message::Declared { request } => *request,
         Message::Forward(forward) => forward.id.number,
         Message::Forwarded { number, .. } => *number,

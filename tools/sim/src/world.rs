@@ -169,6 +169,8 @@ pub(crate) struct World {
     pub(crate) movable: Vec<Bucket>,
     /// Number of active faults that keep changes of the ring from ending.
     pub(crate) delayed_ends: u32,
+    /// The epoch of the last end of a change that a leader has proposed.
+    pub(crate) proposed_end: Option<u64>,
     /// Nodes whose ballots are lost, each with the member that it was asked to give up.
     pub(crate) unheard_losses: BTreeSet<(usize, usize)>,
     /// The smallest number of copies in any ring so far.
@@ -214,6 +216,7 @@ impl World {
             layout: Layout::from(partitions),
             movable: plan.movable(),
             delayed_ends: 0,
+            proposed_end: None,
             unheard_losses: BTreeSet::new(),
             fewest_copies: u8::MAX,
             fewest_in_region: u8::MAX,
@@ -533,9 +536,13 @@ impl World {
         state.finish(now);
         let effects = state.take_effects();
         self.interpret(node, effects);
-        self.note_topology(node);
+        let has_decided = self.note_metadata(node);
         crate::oracles::access::check_turn(self, node);
         self.after(node);
+        if has_decided {
+            crate::faults::forked_ring::on_decision(self, node);
+            crate::oracles::declarations::on_decision(self);
+        }
     }
 
     fn on_timer(&mut self, node: usize, starts: u32) {
@@ -630,6 +637,10 @@ impl World {
                         format!("n{} sends to {to}, which is not a node", node + 1),
                     ),
                 },
+                Effect::Reply {
+                    id,
+                    reply: Ok(annulus_coordinator::Answer::Unconfirmed { answer, .. }),
+                } => self.on_reply(node, id, Ok(*answer)),
                 Effect::Reply { id, reply } => self.on_reply(node, id, reply),
                 Effect::Sync { batch } => {
                     let process = &self.processes[node];

@@ -171,7 +171,7 @@ resources! {
             .details("If it is declared already, settings that are left out stay as they are")
             .takes(&[CONFIRM])
             .body(json!(Bucket))
-            .answers(&[status(200, "The declaration, with defaults filled in", &[json!(Declaration)])])
+            .answers(&[status(200, "The declaration, with defaults filled in", &[json!(Declaration)]).with(&[UNREACHED])])
             .refuses(&[CONFLICT, DEADLINE_PASSED]),
         patch("setBucket", "Change some settings of a bucket")
             .details(
@@ -180,10 +180,10 @@ resources! {
             )
             .takes(&[CONFIRM])
             .body(json!(Bucket))
-            .answers(&[status(200, "The whole declaration", &[json!(Declaration)])])
+            .answers(&[status(200, "The whole declaration", &[json!(Declaration)]).with(&[UNREACHED])])
             .refuses(&[CONFLICT, DEADLINE_PASSED]),
         delete("deleteBucket", "Delete the declaration of an empty bucket")
-            .answers(&[status(204, "The declaration is deleted", &[])])
+            .answers(&[status(204, "The declaration is deleted", &[]).with(&[UNREACHED])])
             .refuses(&[NOT_FOUND, CONFLICT, DEADLINE_PASSED]),
     }
     Consumers Admin "/v1/consumers" {
@@ -212,7 +212,7 @@ resources! {
             .refuses(&[NOT_FOUND]),
         put("putLink", "Make one bucket, or all, follow another cluster, or change a link")
             .body(json!(LinkSettings))
-            .answers(&[status(200, "The link", &[json!(Link)])])
+            .answers(&[status(200, "The link", &[json!(Link)]).with(&[UNREACHED])])
             .refuses(&[CONFLICT, DEADLINE_PASSED]),
         post("promoteLink", "Promote a standby, or let a link verify, repair or drain")
             .details(
@@ -222,8 +222,8 @@ resources! {
             )
             .takes(&[LINK_OP, KEEP])
             .answers(&[
-                status(200, "The link", &[json!(Link)]),
-                status(202, "The link. The operation goes on in the background", &[json!(Link)]),
+                status(200, "The link", &[json!(Link)]).with(&[UNREACHED]),
+                status(202, "The link. The operation goes on in the background", &[json!(Link)]).with(&[UNREACHED]),
             ])
             .refuses(&[NOT_FOUND, DEADLINE_PASSED]),
         delete("removeLink", "End a link. The bucket keeps its keys")

@@ -124,8 +124,7 @@ impl Replica {
             vote: 0,
             ..self.state().clone()
         };
-        let entries = self.raw.store().after(state.dropped.index).map(Entry::of).collect();
-        let renamed = Replica::open(state, entries).expect("a replica's entries fit its state");
+        let renamed = Replica::open(state, self.entries()).expect("a replica's entries fit its state");
         Replica {
             has_changed: true,
             ..renamed
@@ -135,6 +134,12 @@ impl Replica {
     /// What is stored, as of the last ready.
     pub fn state(&self) -> &State {
         &self.raw.store().state
+    }
+
+    /// The entries that are stored beside [`Replica::state`].
+    pub fn entries(&self) -> Vec<Entry> {
+        let entries = self.raw.store().after(self.state().dropped.index);
+        entries.map(Entry::of).collect()
     }
 
     /// The configuration that was applied last.

@@ -1,5 +1,4 @@
-//! Tests of agreement on one value, and on a log.
+//! Tests of agreement on a log.
 #![allow(clippy::unwrap_used)]
 
-mod agreement;
 mod log;

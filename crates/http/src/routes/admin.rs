@@ -102,6 +102,11 @@ async fn history<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Han
 pub(super) fn respond(status: StatusCode, answer: Answer) -> Handled {
     Ok(match answer {
         Answer::Dropped => response::new(StatusCode::NO_CONTENT, Body::empty()),
+        Answer::Unconfirmed { answer, unreached } => {
+            let mut response = respond(status, *answer)?;
+            response.headers_mut().extend(response::unreached(&unreached));
+            response
+        }
         Answer::Cluster(document) => json(status, &document),
         Answer::Ring(document) => json(status, &document),
         Answer::Located(document) => json(status, &document),

@@ -154,7 +154,6 @@ impl Fake {
             }),
             Request::List(request) => self.list(&request),
             Request::Changes(_) => unreachable!("`call` answers it"),
-            Request::DeclareBucket(bucket, spec) => self.declare(bucket, &spec),
             Request::PatchBucket(bucket, patch) => {
                 if !self.buckets.borrow().contains_key(bucket.as_str()) {
                     self.declare(bucket.clone(), &BucketSpec::default())?;

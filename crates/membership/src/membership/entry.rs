@@ -164,7 +164,7 @@ impl Membership {
         out.push(Action::Formed {
             cluster: vote.cluster(),
             key: vote.key(),
-            members: vote.members(),
+            founders: vote.founders().to_vec(),
             replicas: vote.replicas(),
             partitions: vote.partitions(),
         });

@@ -141,11 +141,15 @@ impl Membership {
             return;
         }
         self.wakefulness.next_visit = now + VISIT_EVERY;
-        let next = self.peers_after(self.wakefulness.last_visited.unwrap_or(self.id));
-        let quiet = next.filter(|(_, peer)| peer.is_quiet()).map(|(id, _)| *id);
-        let visited: Vec<NodeId> = quiet.take(self.peers.len().div_ceil(TURNS)).collect();
+        let (after, count) = (
+            self.wakefulness.last_visited.unwrap_or(self.id),
+            self.peers.len().div_ceil(TURNS),
+        );
+        let quiet = self.peers_after(after).filter(|(_, peer)| peer.is_quiet());
+        let visited: Vec<NodeId> = quiet.map(|(id, _)| *id).take(count).collect();
+        // The turn moves on evenly. If it followed the quiet peers, all nodes would come to visit the same one after an alarm.
+        self.wakefulness.last_visited = self.peers_after(after).take(count).last().map(|(id, _)| *id);
         for id in visited {
-            self.wakefulness.last_visited = Some(id);
             self.want_until(id, now + VISIT_FOR);
         }
     }

@@ -136,9 +136,14 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                 pace,
                 advertised: Advertised {
                     epoch,
-                    topology_fingerprint: ring,
+                    edition: annulus_membership::Edition {
+                        generation: ring,
+                        index: epoch,
+                        mark: ring as u16,
+                    },
                     unfinished: epoch,
-                    buckets_fingerprint: buckets,
+                    replica: buckets,
+                    role: annulus_membership::Role::Leader(epoch / 2 + 1),
                 },
                 members_fingerprint,
                 members,
@@ -213,7 +218,7 @@ proptest! {
 #[test]
 fn oversized_table_length_is_refused_before_allocation() {
     let mut bytes = vec![2, 0, 1, 0, 0];
-    bytes.extend([0; 24]);
+    bytes.extend([0; 21]);
     bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f]);
     bytes.extend([0; 64]);
     assert!(Gossip::decode(&mut Reader::new(bytes.into())).is_err());

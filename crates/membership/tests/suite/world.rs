@@ -532,7 +532,7 @@ impl World {
                 Action::Formed {
                     cluster,
                     key,
-                    members,
+                    founders,
                     replicas,
                     partitions,
                 } => {
@@ -541,12 +541,12 @@ impl World {
                         .vote
                         .clone()
                         .expect("a node forms a cluster only after storing its vote");
-                    assert_eq!(members, vote.members());
+                    assert_eq!(founders, vote.founders());
                     let founded = (vote.founders().to_vec(), replicas, partitions.count());
                     assert_eq!(*self.founded.entry(cluster).or_insert(founded.clone()), founded);
                     self.note_entry(node, cluster);
                     self.enter(node, cluster, key);
-                    let ring = members.iter().map(Member::id).collect();
+                    let ring = founders.iter().map(|founder| founder.member.id()).collect();
                     self.nodes[node].process.as_mut().unwrap().membership.set_ring(ring);
                 }
                 Action::Joined { cluster, key } => self.enter(node, cluster, key),

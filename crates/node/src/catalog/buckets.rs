@@ -1,21 +1,18 @@
-//! Bucket declarations. For each bucket, the latest declaration applies, among those that know its latest [placement](BucketRecord::placed).
+//! What the declarations say about each bucket.
 
-use annulus_causality::{ConflictPolicy, DecodeError, Reader, put_bytes, put_varint};
+use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{BucketConfig, Durability, Failure, Level, Mode};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{BucketRecord, Message};
-use annulus_ring::{Bucket, NodeId, Placement};
+use annulus_ring::{Bucket, Placement};
 
-use crate::catalog::{Catalog, Kind, Record, Table};
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::outbox::Outbox;
-use crate::stored::Decode;
 
 /// Maximum number of declared buckets in a cluster. Every node keeps all declarations in memory, and sends all of them to a node that
 /// lacks some.
 const MAX_BUCKETS: usize = 4096;
 /// Maximum number of bucket names that a cluster remembers. Dropped buckets count, because their records are never deleted. Otherwise a
-/// node that was away, or was restored from a backup, would bring the old declaration back.
+/// linked cluster would bring the old declaration back.
 const MAX_NAMES: usize = 65_536;
 
 /// The configuration of buckets that are not declared.
@@ -36,61 +33,14 @@ pub(crate) fn default_config(placement: Placement) -> BucketConfig {
     }
 }
 
-impl Record for BucketRecord {
-    type Name = Bucket;
-
-    const KIND: Kind = Kind::Buckets;
-    const TABLE: fn(&mut Catalog) -> &mut Table<Self> = |catalog| &mut catalog.buckets;
-    const STORED_AS: &'static str = "buckets";
-    const ENCODE: fn(&Self, &mut Vec<u8>) = Self::encode;
-    const DECODE: Decode<Self> = Self::decode;
-    const MESSAGE: fn(Vec<Self>) -> Message = Message::Buckets;
-    const DECLARE: fn(u64, Self) -> Message = |request, record| Message::Declare { request, record };
-
-    fn name(&self) -> Bucket {
-        self.bucket.clone()
-    }
-
-    fn version(&self) -> (u64, NodeId) {
-        (self.version, self.by)
-    }
-
-    fn is_removed(&self) -> bool {
-        self.config.is_none()
-    }
-
-    fn join(&self, other: Self) -> Option<Self> {
-        (other.rank() > self.rank()).then_some(other)
-    }
-
-    fn corrects(&self, declared: &Self) -> bool {
-        self.rank() > declared.rank()
-    }
-
-    fn identify(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.bucket.as_str().as_bytes());
-        put_varint(out, self.version);
-        put_varint(out, self.by.0);
-    }
-}
-
-impl Table<BucketRecord> {
-    pub(crate) fn config(&self, bucket: &Bucket) -> Option<&BucketConfig> {
-        self.get(bucket)?.config.as_ref()
-    }
-
-    pub(crate) fn declared(&self) -> impl Iterator<Item = (&Bucket, &BucketConfig)> {
-        self.iter()
-            .filter_map(|record| Some((&record.bucket, record.config.as_ref()?)))
-    }
-
+impl Catalog {
     /// Checks whether this bucket can be declared. A declared bucket can always be changed.
     ///
     /// # Errors
     /// A sentence for the client that names the limit.
-    pub(crate) fn check_limits(&self, bucket: &Bucket) -> Result<(), String> {
-        let known = self.get(bucket);
-        let (declared, names) = (self.live(), self.names());
+    pub(crate) fn check_bucket_limits(&self, bucket: &Bucket) -> Result<(), String> {
+        let known = self.buckets().get(bucket);
+        let (declared, names) = (self.buckets().live(), self.buckets().names());
         if known.is_some_and(|known| known.config.is_some()) {
             return Ok(());
         }
@@ -108,13 +58,7 @@ impl Table<BucketRecord> {
         }
         Ok(())
     }
-}
 
-pub(super) fn decode_bucket(reader: &mut Reader) -> Result<Bucket, DecodeError> {
-    Bucket::parse(&reader.string("bucket")?).map_err(|_| reader.malformed("bucket"))
-}
-
-impl Catalog {
     /// The configuration of a bucket, with the placement that it has now.
     pub(crate) fn bucket_config(&self, cluster: &Cluster, bucket: &Bucket) -> BucketConfig {
         let declared = self.buckets().config(bucket).cloned();
@@ -132,11 +76,6 @@ impl Catalog {
     /// The version of a bucket's declaration. 0 if this node knows none.
     pub(crate) fn declared_version(&self, bucket: &Bucket) -> u64 {
         self.buckets().get(bucket).map_or(0, |record| record.version)
-    }
-
-    /// The version of a bucket's declaration, and the node that has made it. Two nodes can choose the same version.
-    pub(crate) fn declared_by(&self, bucket: &Bucket) -> (u64, NodeId) {
-        self.buckets().get(bucket).map_or((0, NodeId(0)), Record::version)
     }
 
     /// See [`BucketRecord::authored`].
@@ -191,12 +130,5 @@ impl Catalog {
         all.chain([cluster.usual_placement()])
             .min_by_key(|placement| cluster.copies_of(*placement))
             .expect("the usual placement is one of them")
-    }
-
-    /// Sends a bucket's declaration to a peer that lacks it.
-    pub(crate) fn send_declaration(&self, outbox: &mut Outbox, to: NodeId, bucket: &Bucket) {
-        if let Some(record) = self.buckets().get(bucket).cloned() {
-            outbox.send(to, Message::Buckets(vec![record]));
-        }
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use annulus_causality::{DecodeError, Instant, Reader, put_bytes};
 use annulus_coordinator::LinkName;
+use annulus_metadata::Table;
 use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::Bucket;
 use annulus_sorting::{Gather as _, Order as _};
 
-use crate::catalog::Table;
 use crate::stored::{Lookup, Named, OpenError, encoded_all, read_all};
 
 /// While no keys arrive, a link's position is stored and confirmed only this often.

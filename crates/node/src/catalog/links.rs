@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use annulus_causality::{Instant, Origin, Reach};
 use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
+use annulus_metadata::Table;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
 use annulus_ring::{Bucket, NodeId};
 use annulus_sorting::Gather as _;
 
+use crate::catalog::Catalog;
 use crate::catalog::link_reports::{LinkReports, is_of_live_link};
-use crate::catalog::{Catalog, Table};
 use crate::stored::{Lookup, Named, OpenError};
 
 /// A link as it concerns one bucket. That of a link for all buckets is called a *part*.
@@ -81,7 +82,8 @@ impl ClusterLink {
 
 #[derive(Debug, Default)]
 pub(crate) struct KnownLinks {
-    pub(super) records: Table<LinkRecord>,
+    /// A copy of those in the metadata.
+    records: Table<LinkRecord>,
     reports: LinkReports,
     /// Derived from both.
     by_bucket: BTreeMap<Bucket, Vec<BucketLink>>,
@@ -90,9 +92,9 @@ pub(crate) struct KnownLinks {
 }
 
 impl KnownLinks {
-    pub(super) fn load(get: Lookup<'_>) -> Result<KnownLinks, OpenError> {
+    pub(super) fn load(get: Lookup<'_>, records: &Table<LinkRecord>) -> Result<KnownLinks, OpenError> {
         let mut known = KnownLinks {
-            records: Table::load(get)?,
+            records: records.clone(),
             reports: LinkReports::load(get)?,
             ..KnownLinks::default()
         };
@@ -100,8 +102,13 @@ impl KnownLinks {
         Ok(known)
     }
 
+    pub(super) fn set_records(&mut self, records: &Table<LinkRecord>) {
+        self.records = records.clone();
+        self.derive();
+    }
+
     /// Call this when a record has changed, or a link has reported on a further bucket.
-    pub(super) fn derive(&mut self) {
+    fn derive(&mut self) {
         let mut by_bucket = BTreeMap::<Bucket, Vec<BucketLink>>::new();
         self.for_all.clear();
         for record in self.records.iter() {

@@ -4,14 +4,11 @@
 //! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
 //! compared, so it says [what its history rules out](Divergence::OnlyOwnValues).
 
-use std::collections::BTreeSet;
-
 use annulus_causality::{Keep, Origin};
 use annulus_coordinator::{Divergence, Link, LinkRole, LinkTask, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkProgress, StandbyLink};
-use annulus_ring::{Bucket, NodeId, Topology};
-use annulus_sorting::Gather as _;
+use annulus_ring::Bucket;
 
 use crate::catalog::origins::{origins_in, source_origins};
 use crate::catalog::{BucketLink, Catalog, ClusterLink};
@@ -99,7 +96,7 @@ impl Catalog {
         let order = link.order.filter(|order| order.version > link.declared);
         if link.role != LinkRole::Standby {
             Divergence::Harmless
-        } else if self.may_lack_link_changes(cluster) {
+        } else if !cluster.is_current() {
             Divergence::Possible
         } else if order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both)) {
             Divergence::Harmless
@@ -143,17 +140,6 @@ impl Catalog {
         let reports = self.links().reports().of_bucket(bucket);
         let mut answered = reports.filter(|link| link.source_cluster.is_some());
         since.is_some_and(|since| answered.all(|link| link.created >= since))
-    }
-
-    /// Whether this node may have missed a change of a link. A majority stores each one, but a region that is cut off counts only its own nodes.
-    pub(crate) fn may_lack_link_changes(&self, cluster: &Cluster) -> bool {
-        let records = self.links().records();
-        let has_all_of = |node| records.has_all_of(node) || records.is_just_ahead_of(node);
-        let is_known = |node: &NodeId| *node == cluster.me() || (cluster.is_reachable(*node) && has_all_of(*node));
-        let members = cluster.topology().map(Topology::members).unwrap_or_default();
-        let (known, unknown): (Vec<NodeId>, Vec<NodeId>) = members.into_iter().partition(is_known);
-        let regions: BTreeSet<&str> = known.iter().map(|node| cluster.region_of(*node)).gather();
-        known.len() <= unknown.len() || unknown.iter().any(|node| !regions.contains(cluster.region_of(*node)))
     }
 }
 

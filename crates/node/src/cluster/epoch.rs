@@ -1,14 +1,14 @@
 //! Decides when a restarted node acts in the epoch that its disk knows. The disk may be an old copy, and the cluster may have left that epoch.
 //!
 //! **The rule.** A restarted node's epoch is unconfirmed, like its data. It is confirmed once enough
-//! [lasting members](annulus_ring::Topology::lasting_members) have said, since the node's start, that they know no later one:
+//! [lasting members](annulus_ring::Topology::lasting_members) have said, since the node's start, that they have no later metadata:
 //!
 //! - one whose own epoch is confirmed,
 //! - or a majority, counting the node itself. So a cluster that restarts as a whole comes back by itself. The other members first get two
 //!   seconds to object, because the majority may consist of nodes that were declared lost,
 //! - or a majority of its region, if no member elsewhere can be reached. So a region that restarts while the others are away comes back too.
 //!
-//! The ring may also have [forked](crate::cluster::forks). So known nodes outside the ring get the two seconds too, and after a recovery only the same epoch counts.
+//! Known nodes outside the ring get the two seconds too, because they may have begun another [generation](crate::cluster::generations).
 //!
 //! **Proof.** Nodes in neighbouring epochs can work together, so a node does harm only if the cluster is two epochs ahead. Suppose that the
 //! cluster has decided epoch `e + 2`, and this node knows only `e`. Then all lasting members of `e` had stored `e + 1` before, except for lost
@@ -30,11 +30,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_membership::Edition;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
-use annulus_ring::{NodeId, Topology, follows_recovery};
+use annulus_ring::{NodeId, Topology};
 
 use crate::cluster::Cluster;
+use crate::stored::Records;
 
 /// What this node knows about the epochs of its peers.
 #[derive(Debug, Default)]
@@ -47,7 +49,8 @@ pub(crate) struct EpochConfirmation {
 /// The epoch that a peer has stored.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeardEpoch {
-    /// 0 if the peer has no ring.
+    /// The metadata that has the epoch.
+    pub(crate) edition: Edition,
     pub(crate) epoch: u64,
     /// Whether it is confirmed there.
     pub(crate) is_confirmed: bool,
@@ -73,17 +76,13 @@ impl Cluster {
         }
     }
 
-    /// A peer's epoch has turned out to be one of another history.
-    pub(super) fn forget_epoch_of(&mut self, peer: NodeId) {
-        self.epoch_confirmation.heard.remove(&peer);
-    }
-
-    /// A peer with a later epoch sends its topology soon. One without a ring may have lost its disk, and proves nothing. After a recovery, an earlier
-    /// epoch may belong to a [fork](crate::cluster::forks), so the peer must first take this node's ring.
-    fn counts_towards_confirmation(&self, heard: &HeardEpoch) -> bool {
-        let own = self.epoch();
-        let least = if follows_recovery(own) { own } else { 1 };
-        (least..=own).contains(&heard.epoch)
+    /// What a peer has said, unless that proves nothing. One with later metadata sends it soon. One with an epoch that all members had left has lost its disk.
+    fn agreement_of(&self, peer: NodeId) -> Option<&HeardEpoch> {
+        let known_by_all = self.topology()?.known_by_all();
+        let heard = self.epoch_confirmation.heard.get(&peer);
+        heard.filter(|heard| {
+            heard.epoch >= known_by_all && self.lineage.includes(heard.edition) && self.has_joined(peer)
+        })
     }
 
     /// Who confirms the epoch. `None` if it is confirmed already, or too few members have said that they know no later one.
@@ -91,8 +90,7 @@ impl Cluster {
         let confirmation = &self.epoch_confirmation;
         let topology = self.topology().filter(|_| !confirmation.is_confirmed)?;
         let lasting = topology.lasting_members();
-        let heard = lasting.iter().filter_map(|member| confirmation.heard.get(member));
-        let agreeing: Vec<&HeardEpoch> = heard.filter(|heard| self.counts_towards_confirmation(heard)).collect();
+        let agreeing: Vec<&HeardEpoch> = lasting.iter().filter_map(|member| self.agreement_of(*member)).collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
         let has_waited = (count == lasting.len() && self.all_outsiders_agree(topology)) || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
@@ -100,19 +98,16 @@ impl Cluster {
             return Some(ConfirmedBy::Member);
         }
         let is_enough = is_majority || self.is_confirmed_by_region(&lasting);
-        (is_enough && !self.yields_to_fork()).then_some(ConfirmedBy::RestartedMajority)
+        (is_enough && !self.gives_way()).then_some(ConfirmedBy::RestartedMajority)
     }
 
-    /// Whether no known node outside the ring can object any more. One that this ring has given up may have gone on with a fork.
+    /// Whether no known node outside the ring can object any more.
     fn all_outsiders_agree(&self, topology: &Topology) -> bool {
         let members = topology.members();
         let known = self.membership.members().into_iter().map(|state| state.record.id());
         known
             .filter(|node| *node != self.me && !members.contains(node))
-            .all(|node| {
-                let heard = self.epoch_confirmation.heard.get(&node);
-                heard.is_some_and(|heard| self.counts_towards_confirmation(heard))
-            })
+            .all(|node| self.agreement_of(node).is_some())
     }
 
     /// Whether a majority of this node's region agrees, while no member elsewhere can be reached.
@@ -120,17 +115,15 @@ impl Cluster {
         let here = self.region_of(self.me);
         let (near, far): (Vec<NodeId>, Vec<NodeId>) =
             lasting.iter().partition(|member| self.region_of(**member) == here);
-        let agrees = |member: &&NodeId| {
-            let heard = self.epoch_confirmation.heard.get(member);
-            **member == self.me || heard.is_some_and(|heard| self.counts_towards_confirmation(heard))
-        };
+        let agrees = |member: &&NodeId| **member == self.me || self.agreement_of(**member).is_some();
         let is_alone = !far.is_empty() && !far.iter().any(|member| self.is_reachable(*member));
         // Right after its start, a node has not reached anybody yet.
         is_alone && self.startup_ends_at.is_none() && near.iter().filter(agrees).count() > near.len() / 2
     }
 
     /// The epoch is confirmed: by other members, or because this node has just founded the cluster with them.
-    pub(crate) fn trust_epoch(&mut self) {
+    pub(crate) fn trust_epoch(&mut self, records: &mut impl Records) {
+        self.set_kept_out(records, false);
         self.epoch_confirmation.is_confirmed = true;
         self.epoch_confirmation.heard.clear();
         self.try_end_startup();

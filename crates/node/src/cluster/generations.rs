@@ -1,152 +1,220 @@
-//! Keeps apart the members of a restored ring and the nodes that were added after their backups.
+//! Keeps apart nodes whose metadata contradict each other.
 //!
-//! The restored members do not know of these nodes, and their ballots close incarnations whose writes only these have. If the two sides met,
-//! those writes would count as deleted. The later ring would also name owners that have none of the data.
+//! A cluster begins a new *generation* if it has lost its voters. A node that took no part in that may have decisions that the new generation lacks: it was
+//! declared lost and went on, or it was added after the backups from which the others were restored. Each side may have writes that the other ring would
+//! leave behind, and only an operator knows which one to keep.
 //!
-//! **The rule.** If nobody [vouches](crate::cluster::vouching) for a restored member, the ring goes on in a new [generation](annulus_ring::generation_of).
-//! A member of an earlier generation takes that ring only if it [continues its own](Topology::continues_for). Otherwise it is *kept out*: it keeps its data, serves
-//! nothing, and the two sides ignore each other.
+//! **The rule.** A node ignores a *stranger*: a peer whose edition is [foreign](annulus_metadata::Lineage::is_foreign). It takes only metadata that includes
+//! its own. And it gives way to a stranger that serves, unless its own generation descends from the stranger's, and it serves already.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_protocol::Message;
-use annulus_ring::{NodeId, Topology, generation_of};
+use annulus_membership::{Edition, Timing};
+use annulus_metadata::Lineage;
+use annulus_ring::NodeId;
 
 use crate::cluster::{Cluster, records};
-use crate::io::Severity;
 use crate::outbox::Outbox;
 use crate::stored::Records;
 
-/// A peer that has sent no gossip for so long has stopped.
-const SILENT_AFTER: Duration = Duration::from_secs(10);
+/// A peer whose generation includes this node's edition sends its metadata within this time, and is no stranger then.
+const METADATA_ARRIVES: Duration = Duration::from_secs(2);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Generations {
-    earlier: BTreeMap<NodeId, EarlierPeer>,
-    /// Stored, because the node may start before the others. Only `--restored` ends it: the node cannot know that nobody has the later ring
-    /// any more.
+    strangers: BTreeMap<NodeId, Stranger>,
+    /// Peers that have become strangers, or are no longer. The rest of the node has yet to be told.
+    changed: BTreeSet<NodeId>,
+    /// Whether this node has found at its start that the cluster serves in another generation. That is stored, because the node may start before the
+    /// others next time. It ends with `--restored`, or when a member of its own generation confirms its epoch.
     is_kept_out: bool,
+    /// The peers whose [imported](Lineage::is_imported) metadata this node has joined with its own.
+    joined: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stranger {
+    edition: Edition,
+    /// Whether its [epoch is confirmed](crate::cluster::epoch).
+    serves: bool,
+    first_heard: Instant,
+    last_heard: Instant,
+}
+
+impl Stranger {
+    fn is_lasting(&self) -> bool {
+        self.first_heard + METADATA_ARRIVES <= self.last_heard
+    }
 }
 
 impl Generations {
     pub(crate) fn new(is_kept_out: bool) -> Generations {
         Generations {
-            earlier: BTreeMap::new(),
             is_kept_out,
+            ..Generations::default()
         }
     }
-}
-
-/// A peer whose last gossip was of an earlier generation.
-#[derive(Debug)]
-struct EarlierPeer {
-    epoch: u64,
-    heard: Instant,
 }
 
 impl Cluster {
-    pub(crate) fn generation(&self) -> u64 {
-        generation_of(self.epoch())
+    pub(crate) fn lineage(&self) -> &Lineage {
+        &self.lineage
     }
 
-    /// Notes the generation of a message's sender. Returns whether the message may be used.
-    pub(crate) fn screen_generation(&mut self, outbox: &mut Outbox, from: NodeId, message: &Message) -> bool {
-        // A peer that has taken the new ring says so at once, and may serve before it gossips again.
-        if matches!(message, Message::ClockHashes { epoch, .. } if generation_of(*epoch) >= self.generation()) {
-            self.generations.earlier.remove(&from);
+    /// The metadata has changed. With a new generation, other peers may be strangers.
+    pub(crate) fn set_lineage(&mut self, lineage: &Lineage) {
+        let before = std::mem::replace(&mut self.lineage, lineage.clone()).edition();
+        if before.generation == self.edition().generation && before.index > 0 {
+            return;
         }
-        let Message::Gossip { gossip, .. } = message else {
-            return !self.keeps_out(from) && !self.is_kept_out();
-        };
-        let (epoch, own) = (gossip.advertised.epoch, self.generation());
-        let theirs = generation_of(epoch);
-        // A node without a ring is in no generation.
-        if epoch > 0 && theirs < own {
-            let heard = self.now.monotonic;
-            self.generations.earlier.insert(from, EarlierPeer { epoch, heard });
-        } else {
-            self.generations.earlier.remove(&from);
+        let peers: Vec<NodeId> = self
+            .membership
+            .members()
+            .iter()
+            .map(|state| state.record.id())
+            .collect();
+        for peer in peers {
+            let heard = self.generations.strangers.get(&peer).map(|stranger| stranger.edition);
+            if let Some(edition) = heard.or_else(|| Some(self.membership.advertised_by(peer)?.edition)) {
+                self.note_edition_of(peer, edition, false);
+            }
         }
-        let is_kept_out = self.keeps_out(from);
-        if is_kept_out {
-            self.send_topology(outbox, from);
-        }
-        !is_kept_out
     }
 
-    /// Whether this node ignores a peer, because that one has a ring from before a restore.
-    pub(crate) fn keeps_out(&self, peer: NodeId) -> bool {
-        let theirs = self.generations.earlier.get(&peer).zip(self.topology());
-        theirs.is_some_and(|(theirs, own)| own.member(peer).is_none() || !own.continues_for(peer, theirs.epoch))
+    /// A peer has gossiped its edition, and whether it serves.
+    pub(crate) fn hear_edition(
+        &mut self,
+        records: &mut impl Records,
+        outbox: &mut Outbox,
+        peer: NodeId,
+        edition: Edition,
+        serves: bool,
+    ) {
+        self.note_edition_of(peer, edition, serves);
+        if let Some(warning) = self.why_peer_is_ignored(peer) {
+            outbox.warn_once("generation", format!("{warning}."));
+            if serves && !self.is_epoch_confirmed() && !self.lineage.has_ended(edition.generation) {
+                self.set_kept_out(records, true);
+            }
+        }
     }
 
-    /// Why this node ignores a peer that runs.
+    fn note_edition_of(&mut self, peer: NodeId, edition: Edition, serves: bool) {
+        let (known, now) = (self.generations.strangers.remove(&peer), self.now.monotonic);
+        let is_stranger = peer != self.me && self.lineage.is_foreign(edition);
+        if is_stranger {
+            let stranger = Stranger {
+                edition,
+                serves,
+                first_heard: known.map_or(now, |known| known.first_heard),
+                last_heard: now,
+            };
+            self.generations.strangers.insert(peer, stranger);
+        }
+        self.generations
+            .changed
+            .extend((is_stranger != known.is_some()).then_some(peer));
+    }
+
+    pub(crate) fn note_joined(&mut self, peer: NodeId) {
+        self.generations.joined.insert(peer);
+    }
+
+    /// Whether a node's edition says what its metadata is. Imported metadata may differ although their editions do not.
+    pub(crate) fn has_joined(&self, node: NodeId) -> bool {
+        !self.lineage.is_imported() || node == self.me || self.generations.joined.contains(&node)
+    }
+
+    /// A stranger does not count as reachable, and only its metadata is looked at.
+    pub(crate) fn is_stranger(&self, peer: NodeId) -> bool {
+        self.generations.strangers.contains_key(&peer)
+    }
+
+    /// A peer that has become a stranger, or is no longer.
+    pub(crate) fn take_changed_peer(&mut self) -> Option<NodeId> {
+        self.generations.changed.pop_first()
+    }
+
+    fn runs(&self, stranger: &Stranger) -> bool {
+        self.now.monotonic < stranger.last_heard + Timing::of(self.settings.heartbeat).down_floor
+    }
+
+    /// What an operator must know of each stranger that runs.
+    pub(crate) fn warnings_of_strangers(&self) -> impl Iterator<Item = String> {
+        let peers = self.generations.strangers.keys();
+        peers.filter_map(|peer| self.why_peer_is_ignored(*peer))
+    }
+
+    /// `None` unless this peer is a stranger, and runs.
     pub(crate) fn why_peer_is_ignored(&self, peer: NodeId) -> Option<String> {
-        self.why_peer_is_kept_out(peer)
-            .or_else(|| self.why_peer_is_forked(peer))
-    }
-
-    /// What an operator must know of a peer that runs, and is kept out.
-    fn why_peer_is_kept_out(&self, peer: NodeId) -> Option<String> {
-        let runs = self.now.monotonic < self.generations.earlier.get(&peer)?.heard + SILENT_AFTER;
-        (runs && self.keeps_out(peer)).then(|| {
-            let name = self.name_of(peer);
+        let stranger = self.generations.strangers.get(&peer);
+        let stranger = stranger.filter(|stranger| stranger.is_lasting() && self.runs(stranger))?;
+        let name = self.name_of(peer);
+        Some(if self.lineage.has_ended(stranger.edition.generation) {
             format!(
-                "{name} is kept out, because this cluster was restored from backups without it; {}",
+                "{name} is kept out, because this cluster was recovered or restored without it; {}",
                 advice(&name)
+            )
+        } else {
+            format!(
+                "{name} is ignored, because it belongs to another generation of this cluster; choose one, and stop the nodes of the other; {SEE}"
             )
         })
     }
 
-    /// The same for all such peers.
-    pub(crate) fn kept_out_warnings(&self) -> impl Iterator<Item = String> {
-        let peers = self.generations.earlier.keys();
-        peers.filter_map(|peer| self.why_peer_is_kept_out(*peer))
-    }
-
-    /// Decides whether this node may take a later ring. If not, it is kept out.
-    pub(crate) fn screen_ring(&mut self, records: &mut impl Records, outbox: &mut Outbox, later: &Topology) -> bool {
-        let own = self.topology().filter(|own| own.generation() < later.generation());
-        let is_kept_out = own.is_some_and(|own| {
-            let has_data = own.member(self.me).is_some() && !own.is_lost(self.me);
-            let has_diverged = later.member(self.me).is_none() && !later.remembers_last_change_of(own);
-            has_data && (has_diverged || !later.continues_for(self.me, own.epoch()))
-        });
-        if is_kept_out {
-            self.set_kept_out(records, true);
-            if let Some(reason) = self.why_kept_out() {
-                outbox.log(Severity::Warn, format!("This node does not serve: {reason}."));
+    /// The strangers to which this node gives way.
+    fn preferred_strangers(&self) -> impl Iterator<Item = &NodeId> {
+        let is_preferred = |stranger: &Stranger| {
+            let is_rival = self.runs(stranger) && !self.lineage.has_ended(stranger.edition.generation);
+            if self.is_epoch_confirmed() {
+                is_rival && stranger.serves && stranger.is_lasting()
+            } else {
+                // One that has served may only be cut off for a moment.
+                is_rival || stranger.serves
             }
-        }
-        !is_kept_out
+        };
+        let strangers = self.generations.strangers.iter();
+        strangers.filter_map(move |(peer, stranger)| is_preferred(stranger).then_some(peer))
     }
 
-    pub(super) fn set_kept_out(&mut self, records: &mut impl Records, is_kept_out: bool) {
-        records::put_kept_out(records, is_kept_out);
-        self.generations.is_kept_out = is_kept_out;
+    /// Whether this node must neither serve, nor help to decide anything.
+    pub(crate) fn gives_way(&self) -> bool {
+        self.generations.is_kept_out || self.preferred_strangers().next().is_some()
     }
 
-    /// Whether the cluster has gone on without this node. Then it must not pass on its ring either.
-    pub(super) fn is_kept_out(&self) -> bool {
+    /// Why this node must not serve. `None` unless it [gives way](Cluster::gives_way).
+    pub(crate) fn why_giving_way(&self) -> Option<String> {
+        self.gives_way().then(|| {
+            let name = self.settings.name.as_str();
+            if self.generations.is_kept_out {
+                format!("its cluster was recovered or restored, and has gone on without {name}; {}", advice(name))
+            } else {
+                format!(
+                    "it has met another generation of this cluster, at {}; choose one, and stop the nodes of the other; if this message stays, restart {name}; {SEE}",
+                    self.names_of(self.preferred_strangers())
+                )
+            }
+        })
+    }
+
+    /// See [`Generations::is_kept_out`].
+    pub(crate) fn is_kept_out(&self) -> bool {
         self.generations.is_kept_out
     }
 
-    /// Why this node must not serve. `None` unless it is kept out.
-    pub(crate) fn why_kept_out(&self) -> Option<String> {
-        let name = self.settings.name.as_str();
-        self.is_kept_out().then(|| {
-            format!(
-                "its cluster was restored from backups, and has gone on without {name}; {}",
-                advice(name)
-            )
-        })
+    pub(super) fn set_kept_out(&mut self, records: &mut impl Records, is_kept_out: bool) {
+        if std::mem::replace(&mut self.generations.is_kept_out, is_kept_out) != is_kept_out {
+            records::put_kept_out(records, is_kept_out);
+        }
     }
 }
 
+pub(crate) const SEE: &str = "see \"If two generations meet\" in docs/ring.md";
+
 fn advice(name: &str) -> String {
     format!(
-        "if you can give up the writes that only {name} has, stop it and empty its directory, and otherwise see \"Restoring all nodes\" in the runbook"
+        "stop {name}, save the writes that only it has with `annulus export --data-dir`, and empty its directory; {SEE}"
     )
 }

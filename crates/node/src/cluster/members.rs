@@ -25,7 +25,7 @@ impl Cluster {
     }
 
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.me || (self.membership.is_reachable(node) && !self.is_forked(node))
+        node == self.me || (self.membership.is_reachable(node) && !self.is_stranger(node))
     }
 
     /// Whether the ring has other members, and this node reaches none of them.
@@ -118,11 +118,7 @@ impl Cluster {
 
     /// What a peer has advertised last. `None` if it cannot be reached, or has not stored this node's epoch.
     pub(crate) fn advertised_now(&self, peer: NodeId) -> Option<Advertised> {
-        let advertised = self
-            .membership
-            .advertised_by(peer)
-            .filter(|_| self.is_reachable(peer))?;
-        (advertised.epoch >= self.epoch()).then_some(advertised)
+        self.advertised(peer).filter(|said| said.epoch >= self.epoch())
     }
 
     pub(crate) fn too_few_members(&self, required: usize, answered: usize, outcome: Outcome) -> Failure {
@@ -135,19 +131,6 @@ impl Cluster {
         }
     }
 
-    /// Without a majority, a node only removes accounts and revokes certificates. Any other change would take effect unexpectedly when the
-    /// node returns.
-    pub(crate) fn check_majority_is_reachable(&self) -> Result<(), Failure> {
-        let (required, reachable) = (
-            self.majority_to_declare(),
-            self.count_members(|member| self.is_reachable(member)),
-        );
-        if reachable >= required {
-            return Ok(());
-        }
-        Err(self.too_few_members(required, reachable, Outcome::None))
-    }
-
     /// The sorted names of the ring's members and of other running nodes, except for `nodes`.
     pub(crate) fn names_outside(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let in_ring = self.topology().map(Topology::members).unwrap_or_default();
@@ -156,6 +139,13 @@ impl Cluster {
         let mut names: Vec<String> = all.difference(nodes).map(|node| self.name_of(*node)).collect();
         names.order();
         names
+    }
+
+    /// Whether a peer was declared lost, or is outside the ring and may not know yet why.
+    pub(crate) fn may_be_lost(&self, peer: NodeId) -> bool {
+        let is_outside = self.topology().is_some_and(|ring| ring.member(peer).is_none());
+        let epoch = self.membership.advertised_by(peer).map_or(0, |theirs| theirs.epoch);
+        self.is_lost(peer) || (is_outside && epoch < self.epoch())
     }
 
     /// 0 if the node is unknown.

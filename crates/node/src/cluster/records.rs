@@ -1,19 +1,13 @@
 //! What a node must know of its cluster after a restart.
 
 use annulus_membership::{ClusterId, Known, MemberRecord, Secret, Vote};
-use annulus_ring::Topology;
 
-use crate::cluster::rivals::Rival;
-use crate::cluster::votes::Votes;
 use crate::stored::{OpenError, Records, array, encoded, encoded_all, read_all};
 
 const INCARNATION: &str = "incarnation";
 const SECRET: &str = "founder-secret";
 const VOTE: &str = "vote";
 const CLUSTER: &str = "cluster";
-const TOPOLOGY: &str = "ring";
-const VOTES: &str = "votes";
-const RIVALS: &str = "rivals";
 const DECLARED_LOST: &str = "declared-lost";
 const GIVEN_UP: &str = "given-up";
 const RESTORED: &str = "restored";
@@ -30,14 +24,10 @@ pub(super) struct Memory {
     pub(super) secret: Option<Secret>,
     pub(super) vote: Option<Vote>,
     pub(super) known: Option<Known>,
-    pub(super) topology: Option<Topology>,
-    pub(super) votes: Votes,
-    pub(super) rivals: Vec<Rival>,
 }
 
 impl Memory {
     pub(super) fn load(records: &impl Records) -> Result<Memory, OpenError> {
-        let topology = records.get(TOPOLOGY)?.map(|bytes| Topology::decode(&bytes));
         let members = read_all(&|name| records.get(name), MEMBERS, MemberRecord::decode)?;
         Ok(Memory {
             incarnation: records.array(INCARNATION)?.map_or(0, u64::from_be_bytes),
@@ -46,12 +36,6 @@ impl Memory {
             secret: records.array(SECRET)?.map(Secret::new),
             vote: records.read(VOTE, Vote::decode)?,
             known: (records.get(CLUSTER)?.map(|bytes| decode_cluster(&bytes, members))).transpose()?,
-            topology: topology.transpose().map_err(|error| OpenError::Record {
-                name: TOPOLOGY,
-                detail: error.to_string(),
-            })?,
-            votes: records.read(VOTES, Votes::decode)?.unwrap_or_default(),
-            rivals: read_all(&|name| records.get(name), RIVALS, Rival::decode)?,
         })
     }
 }
@@ -82,10 +66,6 @@ pub(crate) fn put_cluster(records: &mut impl Records, id: ClusterId, key: &Secre
     records.put(CLUSTER, &bytes);
 }
 
-pub(super) fn put_topology(records: &mut impl Records, topology: &Topology) {
-    records.put(TOPOLOGY, &encoded(|out| topology.encode(out)));
-}
-
 /// Records that the ring has gone on without this directory.
 pub(crate) fn put_given_up(records: &mut impl Records) {
     records.put(GIVEN_UP, &[1]);
@@ -95,14 +75,6 @@ pub(crate) fn put_given_up(records: &mut impl Records) {
 pub(crate) fn is_given_up(records: &impl Records, has_place: bool) -> bool {
     let is_set = |name| records.is_set(name).unwrap_or(false);
     is_set(GIVEN_UP) || (!has_place && is_set(DECLARED_LOST))
-}
-
-pub(super) fn put_votes(records: &mut impl Records, votes: &Votes) {
-    records.put(VOTES, &encoded(|out| votes.encode(out)));
-}
-
-pub(super) fn put_rivals(records: &mut impl Records, rivals: &[Rival]) {
-    records.put(RIVALS, &encoded_all(rivals.iter(), Rival::encode));
 }
 
 pub(super) fn put_members<'a>(records: &mut impl Records, members: impl Iterator<Item = &'a MemberRecord>) {

@@ -199,8 +199,8 @@ impl Cluster {
         };
     }
 
-    /// How many members must store a declaration: a majority of those in regions that can be reached.
-    pub(crate) fn majority_to_declare(&self) -> usize {
+    /// How many members must store a consumer or a revocation: a majority of those in regions that can be reached.
+    pub(crate) fn majority_to_publish(&self) -> usize {
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let present: BTreeSet<&str> = members
             .iter()
@@ -211,18 +211,6 @@ impl Cluster {
             .iter()
             .filter(|member| present.contains(self.region_of(**member)));
         counted.count() / 2 + 1
-    }
-
-    /// A region with more than half of its members outside `nodes`. These could have [declared](Self::majority_to_declare) something by themselves.
-    pub(crate) fn region_mostly_outside(&self, nodes: &BTreeSet<NodeId>) -> Option<&str> {
-        let mut outside_minus_inside = BTreeMap::<&str, isize>::new();
-        for member in self.topology()?.members() {
-            *outside_minus_inside.entry(self.region_of(member)).or_default() +=
-                if nodes.contains(&member) { -1 } else { 1 };
-        }
-        outside_minus_inside
-            .into_iter()
-            .find_map(|(region, lead)| (lead > 0).then_some(region))
     }
 
     /// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.

@@ -1,55 +1,40 @@
 //! The ring that this node uses, and which partitions it gives to whom.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use annulus_causality::{Actor, TokenKey};
 use annulus_coordinator::Failure;
 use annulus_membership::{ClusterId, Secret};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Message, Refusal};
+use annulus_protocol::Refusal;
 use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Ring, Topology};
 use annulus_sorting::Gather as _;
 
+use crate::cluster::Cluster;
 use crate::cluster::distance::Distances;
-use crate::cluster::{Cluster, records};
-use crate::outbox::Outbox;
-use crate::stored::{Records, encoded};
 
 /// A cluster that has formed, and its present ring.
 #[derive(Debug)]
 pub(crate) struct Formed {
     pub(crate) id: ClusterId,
     pub(crate) key: TokenKey,
-    pub(crate) topology: Topology,
-    /// See [`Topology::fingerprint`].
-    pub(super) fingerprint: u64,
+    pub(crate) topology: Arc<Topology>,
+    /// See [`Topology::voters`].
+    pub(super) voters: Vec<NodeId>,
     pub(super) distances: Distances,
 }
 
 impl Formed {
-    pub(super) fn identity(&self) -> DurableTopology {
-        DurableTopology {
-            epoch: self.topology.epoch(),
-            fingerprint: self.fingerprint,
-        }
-    }
-
-    pub(super) fn new(me: NodeId, id: ClusterId, key: &Secret, topology: Topology) -> Formed {
+    pub(super) fn new(me: NodeId, id: ClusterId, key: &Secret, topology: Arc<Topology>) -> Formed {
         Formed {
             id,
             key: TokenKey::new(*key.bytes()),
-            fingerprint: topology.fingerprint(),
+            voters: topology.voters().into_iter().collect(),
             distances: Distances::from(me, &topology),
             topology,
         }
     }
-}
-
-/// Identifies a topology.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DurableTopology {
-    pub(crate) epoch: u64,
-    pub(crate) fingerprint: u64,
 }
 
 impl Cluster {
@@ -65,7 +50,7 @@ impl Cluster {
     }
 
     pub(crate) fn topology(&self) -> Option<&Topology> {
-        self.formed.as_ref().map(|formed| &formed.topology)
+        self.formed.as_ref().map(|formed| &*formed.topology)
     }
 
     /// 0 if there is no cluster yet.
@@ -171,16 +156,6 @@ impl Cluster {
         holders
     }
 
-    pub(crate) fn reaches_majority_of_voters(&self) -> bool {
-        let voters = self.voters();
-        voters.iter().filter(|voter| self.is_reachable(**voter)).count() > voters.len() / 2
-    }
-
-    /// The nodes that decide the next topology.
-    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        self.topology().map(Topology::voters).unwrap_or_default()
-    }
-
     pub(crate) fn is_ring_changing(&self) -> bool {
         self.topology().is_some_and(|topology| topology.change().is_some())
     }
@@ -216,59 +191,24 @@ impl Cluster {
             .is_some_and(|topology| topology.takes_hints(owner, partition))
     }
 
-    pub(crate) fn topology_fingerprint(&self) -> u64 {
-        self.formed.as_ref().map_or(0, |formed| formed.fingerprint)
-    }
-
     /// Tells membership which nodes have a place in the ring, so that it keeps dialling them.
     pub(crate) fn note_ring(&mut self) {
         let members = self.topology().map(Topology::members).unwrap_or_default();
         self.membership.set_ring(members);
     }
 
-    /// Sends this node's ring to a peer that may lack it, unless this node [yields](Cluster::yields_to_fork).
-    pub(crate) fn send_topology(&self, outbox: &mut Outbox, to: NodeId) {
-        if !self.yields_to_fork() {
-            self.send_topology_even_if_yielding(outbox, to);
-        }
-    }
-
-    pub(super) fn send_topology_even_if_yielding(&self, outbox: &mut Outbox, to: NodeId) {
-        if to == self.me || self.is_kept_out() {
-            return;
-        }
-        let Some(topology) = self.topology() else { return };
-        let bytes = encoded(|out| topology.encode(out));
-        outbox.send(to, Message::Topology(bytes.into()));
-    }
-
-    /// Makes this topology the current one, and stores it. Returns the one before.
+    /// Makes this topology the current one. Returns the one before.
     pub(crate) fn set_topology(
         &mut self,
-        records: &mut impl Records,
         (id, key): (ClusterId, Secret),
-        topology: Topology,
-    ) -> Option<Topology> {
+        topology: Arc<Topology>,
+    ) -> Option<Arc<Topology>> {
         assert!(
             self.epoch() < topology.epoch(),
             "a node never goes back to an earlier ring"
         );
-        records::put_topology(records, &topology);
         self.time.on_new_members();
         let formed = Formed::new(self.me, id, &key, topology);
         self.formed.replace(formed).map(|before| before.topology)
-    }
-
-    /// The topology that is durable here. Peers are told only of this one.
-    pub(crate) fn durable_topology(&self) -> DurableTopology {
-        self.durable_topology
-    }
-
-    pub(crate) fn on_topology_durable(&mut self, durable: DurableTopology) {
-        assert!(
-            durable.epoch <= self.epoch(),
-            "a ring is stored only after it was adopted"
-        );
-        self.durable_topology = durable;
     }
 }

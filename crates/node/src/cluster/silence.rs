@@ -2,23 +2,15 @@
 //! reached must say that the node is silent. If only one connection is broken, the node still runs and serves others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use annulus_causality::Instant;
 use annulus_membership::{Liveness, Timing};
 use annulus_ring::{NodeId, Topology};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 
-/// After so long without an update, this node was stopped, and does not know who is silent.
-const STOPPED: Duration = Duration::from_secs(3);
-
 #[derive(Debug, Default)]
 pub(crate) struct Silence {
-    /// When it was updated last, and since when that has happened regularly.
-    updated: Instant,
-    steady_since: Instant,
     /// The members that this node does not hear. Updated once a second.
     own: Vec<NodeId>,
     /// The members that each peer does not hear. Peers that hear all members are not listed.
@@ -26,12 +18,6 @@ pub(crate) struct Silence {
 }
 
 impl Silence {
-    /// Whether this node has run for long enough to know who is silent.
-    fn is_known(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.updated) < STOPPED
-            && now.saturating_duration_since(self.steady_since) >= STOPPED
-    }
-
     fn is_silent_for(&self, peer: NodeId, node: NodeId) -> bool {
         self.of_peers.get(&peer).is_some_and(|silent| silent.contains(&node))
     }
@@ -42,31 +28,20 @@ impl Cluster {
         let members = self.topology().map(Topology::members).unwrap_or_default();
         let silent = members.into_iter().filter(|member| self.is_silent(*member));
         self.silence.own = silent.collect();
-        let now = self.now.monotonic;
-        if now.saturating_duration_since(self.silence.updated) >= STOPPED {
-            self.silence.steady_since = now;
-        }
-        self.silence.updated = now;
     }
 
     fn is_silent(&self, node: NodeId) -> bool {
         node != self.me && self.membership.liveness(node) != Liveness::Alive
     }
 
-    /// The members that a topology declares lost, and the present one does not.
-    pub(crate) fn given_up_by(&self, next: &Topology) -> BTreeSet<NodeId> {
-        let lost = next.change().into_iter().flat_map(|change| &change.lost);
-        lost.copied().filter(|node| !self.is_lost(*node)).gather()
+    /// Whether a topology gives up a member that has returned since its proposer has found it down.
+    pub(crate) fn gives_up_live_member(&self, next: &Topology) -> bool {
+        let mut lost = next.change().into_iter().flat_map(|change| &change.lost);
+        lost.any(|node| !self.is_lost(*node) && self.was_heard_lately(*node))
     }
 
-    /// Whether a member must not be given up. Its proposer has found it down, but that may be long ago. A member that has returned since
-    /// may be cut off for a moment, and take writes meanwhile.
-    pub(crate) fn may_be_alive(&self, node: NodeId) -> bool {
-        self.was_heard_lately(node) || !self.silence.is_known(self.now.monotonic)
-    }
-
-    /// Whether a member has been silent for less than half of the time that makes it down. Half is enough, because voters find it down at different times.
-    pub(crate) fn was_heard_lately(&self, node: NodeId) -> bool {
+    /// Whether a member has been silent for less than half of the time that makes it down. Half is enough, because nodes find it down at different times.
+    fn was_heard_lately(&self, node: NodeId) -> bool {
         let least = Timing::of(self.settings().heartbeat).down_floor / 2;
         match self.membership.liveness(node) {
             Liveness::Alive => true,

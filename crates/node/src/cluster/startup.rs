@@ -24,15 +24,12 @@ impl Cluster {
         Err(Failure::NotReady { reason })
     }
 
-    /// Ends the wait after a restart if a majority of the members can be reached, one of them has shown its declarations, and the epoch is
-    /// confirmed. Or if the wait has taken long enough.
+    /// Ends the wait after a restart if a majority of the members can be reached and the epoch is confirmed, or if the wait has taken long enough.
     pub(crate) fn try_end_startup(&mut self) {
         let Some(at) = self.startup_ends_at else { return };
         let peers = self.reachable_peers().len();
-        let has_heard = (self.knows_declarations || peers == 0) && self.is_epoch_confirmed();
-        if at <= self.now.monotonic || (self.formed.is_some() && has_heard && peers + 1 >= self.majority()) {
+        if at <= self.now.monotonic || (self.is_epoch_confirmed() && peers + 1 >= self.majority()) {
             self.startup_ends_at = None;
-            self.knows_declarations = true;
         }
     }
 
@@ -42,8 +39,6 @@ impl Cluster {
             "it was declared lost, and the ring is changing without it"
         } else if self.startup_ends_at.is_some() {
             "it has just started and is waiting for the other members, for 2 seconds at most"
-        } else if !self.knows_declarations {
-            "it has just joined, and is waiting for a member to send the declarations of the buckets"
         } else {
             return Ok(());
         };
@@ -58,20 +53,5 @@ impl Cluster {
     /// Whether the other members have had time to call since this node started.
     pub(crate) fn has_waited_for_peers(&self) -> bool {
         self.started + STARTUP_WAIT <= self.now.monotonic
-    }
-
-    /// Whether this node has heard of the present declarations since it started or joined.
-    pub(crate) fn knows_declarations(&self) -> bool {
-        self.knows_declarations
-    }
-
-    pub(crate) fn trust_declarations(&mut self) {
-        self.knows_declarations = true;
-        self.try_end_startup();
-    }
-
-    /// This node has joined without data.
-    pub(crate) fn forget_declarations(&mut self) {
-        self.knows_declarations = false;
     }
 }

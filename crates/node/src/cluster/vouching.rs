@@ -11,7 +11,8 @@
 //!   followers remember closed incarnations too.
 //!
 //! A node that is [known to be restored](crate::Settings::is_restored) first waits for a vouch, or for all members. So it does not rely on its
-//! clock to outdo the incarnations that they know. Without a vouch, it also waits for a new [generation](crate::cluster::generations).
+//! clock to outdo the incarnations that they know. Without a vouch, it also waits for a leader. If most voters were restored, there is one only in
+//! a new [generation](crate::cluster::generations).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,29 +31,12 @@ const LATER_MEMBERS_CALL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Vouches {
-    trust: Trust,
-    /// `None` unless the disk is known to be an old copy, and the node has not served since.
-    restore: Option<Restore>,
+    /// Whether its incarnation is known to be later than all its earlier ones.
+    is_safe: bool,
+    /// Whether the disk is known to be an old copy, and the node has not served since.
+    is_restored: bool,
     /// The peers that were seen to serve since this node started.
     safe_peers: BTreeSet<NodeId>,
-}
-
-/// Why this node's incarnation is later than all its earlier ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Trust {
-    /// It may not be.
-    #[default]
-    Doubtful,
-    /// A member has vouched for it, or the node has founded its cluster.
-    Vouched,
-    /// All members have answered, or the node has skipped ahead.
-    Unvouched,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Restore {
-    /// That of the ring in the backup.
-    generation: u64,
 }
 
 impl Cluster {
@@ -64,7 +48,7 @@ impl Cluster {
         let record = self
             .membership
             .record(peer)
-            .filter(|_| is_member && !self.is_kept_out() && self.vouches.safe_peers.contains(&peer));
+            .filter(|_| is_member && self.vouches.safe_peers.contains(&peer));
         Vouching {
             is_safe: self.is_incarnation_safe(),
             vouched: record.map(|record| record.incarnation),
@@ -73,24 +57,22 @@ impl Cluster {
 
     pub(crate) fn hear_vouching(&mut self, peer: NodeId, said: Vouching) {
         if !self.is_incarnation_safe() && said.vouched.is_some_and(|latest| latest <= self.incarnation) {
-            self.vouches.trust = Trust::Vouched;
+            self.vouches.is_safe = true;
         }
         self.vouches.safe_peers.extend(said.is_safe.then_some(peer));
     }
 
     /// The node has founded its cluster.
     pub(crate) fn trust_incarnation(&mut self) {
-        self.vouches.trust = Trust::Vouched;
+        self.vouches.is_safe = true;
     }
 
     pub(super) fn note_restore(&mut self, records: &mut impl Records, outbox: &mut Outbox) {
-        let generation = self.generation();
-        self.vouches.restore = (!planted(Mutant::RestoredServesAlone)).then_some(Restore { generation });
+        self.vouches.is_restored = !planted(Mutant::RestoredServesAlone);
         records::put_restored(records, true);
         if self.settings.is_restored {
             // The operator has chosen this disk.
             self.set_kept_out(records, false);
-            self.forget_votes(records);
         }
         let text = "The data directory was restored from a backup. The node serves once it has reached a member that has kept running, or all \
                     members.";
@@ -99,13 +81,13 @@ impl Cluster {
 
     /// The ring of a restored node that nobody has vouched for, until it serves.
     fn restored_ring(&self) -> Option<&Topology> {
-        let is_waiting = self.vouches.restore.is_some() && !self.is_incarnation_safe();
+        let is_waiting = self.vouches.is_restored && !self.is_incarnation_safe();
         self.topology().filter(|_| is_waiting)
     }
 
     /// Whether this node was restored and does not serve yet. It may have missed any declaration, so it must not answer its peers either.
     pub(crate) fn waits_after_restore(&self) -> bool {
-        self.vouches.restore.is_some()
+        self.vouches.is_restored
     }
 
     /// Why a restored node does not serve yet. `None` if it waits for nothing.
@@ -121,7 +103,7 @@ impl Cluster {
             )
         } else if self.awaits_later_members() {
             "a few seconds for members that were added after its backup".to_owned()
-        } else if self.needs_next_generation(ring) {
+        } else if !self.is_current() {
             "until the members have agreed on the ring to go on with".to_owned()
         } else {
             return None;
@@ -129,62 +111,43 @@ impl Cluster {
         Some(format!("{} was restored, and waits {what}", self.settings.name))
     }
 
-    fn awaits_later_members(&self) -> bool {
-        self.now.monotonic < self.started + LATER_MEMBERS_CALL
+    /// Whether this node was restored a moment ago, so that members which its backup lacks may still call.
+    pub(crate) fn awaits_later_members(&self) -> bool {
+        self.restored_ring().is_some() && self.now.monotonic < self.started + LATER_MEMBERS_CALL
     }
 
-    /// Whether the ring is still in the generation of the backup.
-    fn needs_next_generation(&self, ring: &Topology) -> bool {
-        let generation = ring.generation();
-        self.vouches.restore == Some(Restore { generation }) && ring.members().contains(&self.me)
+    /// Whether this node serves, and has run for so long that a member which its disk does not know would have called.
+    pub(crate) fn has_gone_on(&self) -> bool {
+        self.is_incarnation_safe() && self.started + LATER_MEMBERS_CALL <= self.now.monotonic
     }
 
-    /// What a restored node proposes once all members have the same ring.
-    pub(crate) fn generation_to_begin(&self) -> Option<Topology> {
-        let ring = self.restored_ring().filter(|ring| self.needs_next_generation(ring))?;
-        let has_ring = |member: &NodeId| {
-            let theirs = self.advertised_now(*member);
-            *member == self.me || theirs.is_some_and(|theirs| theirs.epoch == ring.epoch())
-        };
-        let is_due = !self.awaits_later_members() && ring.members().iter().all(has_ring);
-        is_due.then(|| ring.in_next_generation(self.now.wall_millis))
-    }
-
-    pub(crate) fn has_served_unvouched(&self) -> bool {
-        self.vouches.trust == Trust::Unvouched
-    }
-
-    pub(crate) fn is_vouched_for(&self) -> bool {
-        self.vouches.trust == Trust::Vouched
-    }
-
-    /// Whether this node may answer a ballot. One that has not begun to serve could not [note its ring](crate::data::store::Store::assume_ring_is_complete).
+    /// Whether this node's incarnation is known to be later than all its earlier ones.
     pub(crate) fn is_incarnation_safe(&self) -> bool {
-        self.vouches.trust != Trust::Doubtful
+        self.vouches.is_safe
     }
 
-    /// Ends the doubt of a node that is about to serve. Returns whether it must first skip ahead. `is_followed` says whether another
+    /// Declares the incarnation safe if this node is about to serve. Returns whether it must first skip ahead. `is_followed` says whether another
     /// cluster follows this one.
-    pub(crate) fn take_doubt_of_incarnation(
+    pub(crate) fn settle_incarnation(
         &mut self,
         records: &mut impl Records,
         is_followed: impl FnOnce() -> bool,
     ) -> bool {
-        if self.is_incarnation_safe() && self.vouches.restore.is_none() {
+        if self.is_incarnation_safe() && !self.vouches.is_restored {
             return false;
         }
-        let serves = self.formed.is_some() && self.startup_ends_at.is_none() && self.knows_declarations;
+        let serves = self.formed.is_some() && self.startup_ends_at.is_none();
         if !serves || self.wait_after_restore().is_some() {
             return false;
         }
-        let was_restored = self.vouches.restore.take().is_some();
+        let was_restored = std::mem::take(&mut self.vouches.is_restored);
         if was_restored {
             records::put_restored(records, false);
         }
         if self.is_incarnation_safe() {
             return false;
         }
-        self.vouches.trust = Trust::Unvouched;
+        self.vouches.is_safe = true;
         let has_asked_all = self.is_epoch_confirmed() && self.members_if_all_reachable().is_some();
         // After a restore, all members are not enough: the ring of the old copy may lack some.
         (was_restored || !has_asked_all || is_followed()) && !planted(Mutant::IncarnationReused)

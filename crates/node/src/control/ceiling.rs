@@ -1,14 +1,13 @@
-//! Limits the numbers that peers send and that this node later increments: incarnations, epochs, ballots, terms and the versions of records.
+//! Limits the numbers that peers send and that this node later increments: incarnations, epochs, indexes, terms and the versions of records.
 //!
 //! **The rule.** A node ignores a hello or message with such a number above the *ceiling*. No honest node comes near it, and it rises with the
 //! time. So whatever a node has accepted, there is a next number, and a moment later all nodes accept that too. With a fixed limit, a peer
 //! could send the limit itself, and the cluster could never change that thing again.
 
 use annulus_membership::{Hello, HelloError};
-use annulus_protocol::{BallotStep, Message};
+use annulus_protocol::Message;
 use annulus_ring::NodeId;
 
-use crate::catalog::Record;
 use crate::cluster::Cluster;
 use crate::outbox::Outbox;
 
@@ -56,34 +55,17 @@ fn highest_number(message: &Message) -> u64 {
             let members = gossip.members.iter().flatten().map(|record| record.incarnation);
             members.chain([gossip.incarnation, gossip.advertised.epoch]).max()
         }
-        Message::Buckets(records) => highest_version(records),
-        Message::Consumers(records) => highest_version(records),
-        Message::Access(records) => highest_version(records),
-        Message::Links(records) => highest_version(records),
-        Message::Declare { record, .. } => Some(record.version),
-        Message::Hold { rank, .. } | Message::StillHeld { rank, .. } => Some(rank.version.max(rank.placed)),
+        Message::Consumers(records) => records.iter().map(|record| record.version).max(),
         Message::DeclareConsumer { record, .. } => Some(record.version),
-        Message::DeclareAccess { record, .. } => Some(record.version().0),
-        Message::DeclareLink { record, .. } => Some(record.version),
+        Message::Decided { index, .. } => Some(*index),
+        Message::Log { envelope, .. } => Some(envelope.term),
         Message::LinkProgress(reports) => reports.iter().map(|report| report.version).max(),
         Message::ClusterProgress { report, .. } => Some(report.version),
         Message::ClockHashes { durable, synced, .. } => Some(durable.incarnation.max(durable.batch).max(*synced)),
         Message::Closing { below, .. } => Some(*below),
         Message::Groups(messages) => messages.iter().map(|message| message.envelope.term).max(),
         Message::Leads(leads) => leads.claims.iter().map(|claim| claim.term).max(),
-        Message::Ballot { epoch, ballot, step } => {
-            let other = match step {
-                BallotStep::Promised { accepted } => accepted.as_ref().map(|(ballot, _)| ballot.round),
-                BallotStep::Refused { promised } => Some(promised.round),
-                _ => None,
-            };
-            other.max(Some(ballot.round.max(*epoch)))
-        }
         _ => None,
     };
     highest.unwrap_or(0)
-}
-
-fn highest_version(records: &[impl Record]) -> Option<u64> {
-    records.iter().map(|record| record.version().0).max()
 }

@@ -1,4 +1,4 @@
-//! Operators' requests about the named consumers of change feeds. Every node stores all of them, like bucket declarations.
+//! Operators' requests about the named consumers of change feeds. Every node stores all of them.
 
 use annulus_coordinator::{
     Answer, Consumer, ConsumerName, ConsumerSpec, ConsumerView, Failure, Part, Reply, Request, Rights,
@@ -9,7 +9,7 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::declare::{Declaration, declare};
+use crate::control::gossiped::publish;
 use crate::data::store::Store;
 use crate::data::store::history::position_of;
 use crate::requester::Requester;
@@ -27,7 +27,7 @@ pub(crate) fn put_consumer(control: &mut Control<'_>, requester: Requester, name
 }
 
 pub(crate) fn delete_consumer(control: &mut Control<'_>, requester: Requester, name: ConsumerName) {
-    match control.catalog.consumers().consumer(&name) {
+    match control.catalog.consumer(&name) {
         Some(_) => declare_consumer(control, requester, name, None),
         None => control.reply(requester, Err(no_such_consumer(&name))),
     }
@@ -41,7 +41,9 @@ fn declare_consumer(control: &mut Control<'_>, requester: Requester, name: Consu
         by: control.cluster.me(),
         consumer,
     };
-    declare(control, requester, Declaration::Consumer(record));
+    publish(control, requester, record.clone(), move |control, _| {
+        Ok(consumer_view(control.cluster, control.store, &record).map_or(Answer::Dropped, Answer::Consumer))
+    });
 }
 
 /// A client may change a consumer only if it may read the consumer's keys, both before and after the change.
@@ -58,7 +60,7 @@ pub(crate) fn check_consumer_rights(
         Request::DeleteConsumer(name) => (name, None),
         _ => return rights.need_admin(),
     };
-    let known = catalog.consumers().consumer(name);
+    let known = catalog.consumer(name);
     known.map_or(Ok(()), |known| rights.need_consumer(known))?;
     let Some(spec) = spec else { return Ok(()) };
     rights.need_consumer(&new_consumer(cluster, catalog, name, spec.clone())?)?;
@@ -84,8 +86,8 @@ fn new_consumer(
     name: &ConsumerName,
     spec: ConsumerSpec,
 ) -> Result<Consumer, Failure> {
-    let known = catalog.consumers().consumer(name);
-    if known.is_none() && catalog.consumers().live() - catalog.consumers().parts() >= MAX_CONSUMERS {
+    let known = catalog.consumer(name);
+    if known.is_none() && catalog.consumers().live() - catalog.count_part_consumers() >= MAX_CONSUMERS {
         let detail = format!("there are {MAX_CONSUMERS} consumers, which is the limit; delete one that is not needed");
         return Err(Failure::LimitReached { detail });
     }

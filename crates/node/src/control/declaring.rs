@@ -1,41 +1,36 @@
-//! Follows a request to declare a bucket through its steps, and keeps patches that run at the same time from undoing each other.
-//!
-//! Nodes store whole declarations, and the one with the greatest version applies. So a patch could undo what it has not seen.
-//!
-//! **The rule.** A patch first sends the declaration that it knows to all nodes, and those that know a later one send that back. Then it
-//! applies itself, and sends the result to all nodes. It ends only if that is still the latest declaration when all have answered. A node that
-//! has made another one meanwhile has sent it before its answer. If that undoes the patch, the patch applies itself again.
-//! The result is [dated](super::declare::version_of_change) from when the patch asked.
+//! Declares and deletes buckets. If a change is safe only for an empty bucket, a listing checks that first. If the bucket gets another placement,
+//! it is then [sealed](crate::catalog::seals), and checked again.
+
+mod record;
 
 use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketPatch, BucketSpec, Consistency, Counted, Failure, Level, Outcome, Patch, Reply,
+    Answer, BucketConfig, BucketPatch, Failure, Level, ListRequest, Mode, Options, Outcome, Reply,
 };
+use annulus_metadata::Update;
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, NodeId, Regions, Shape, Topology};
+use annulus_ring::{Bucket, NodeId, Topology};
+use bytes::Bytes;
 
-use crate::catalog::{Catalog, Record};
+use self::record::{Plan, plan};
+use crate::catalog::why_sealed;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::bucket::bucket_view;
-use crate::control::bucket_config::{has_several_regions, unnamed_w};
-use crate::control::declare::{Declaration, declare_for};
-use crate::requester::Requester;
-use crate::task::timed_out;
-use crate::wording::and;
+use crate::control::changes::{News, Next, Wish, patience};
+use crate::control::ring_change::placing::Needs;
+use crate::control::ring_change::update;
 
-/// How long a declaration waits for another change of the ring to end, at least.
-const PATIENCE: Duration = Duration::from_secs(4);
-/// How often a patch goes on after others have overtaken it. Each time, one of them has ended.
-const MAX_ROUNDS: u8 = 16;
+/// A declaration stops waiting so long before its time is over, so that it can still end its seal.
+const UNSEAL_BEFORE: Duration = Duration::from_millis(300);
+const RING_IS_CHANGING: &str = "the ring is changing, and the bucket can get another shape only afterwards; \
+                                `annulus ring changes` shows what the change waits for";
 
 /// What a client wants.
 #[derive(Debug)]
 pub(crate) enum Asked {
-    /// These settings, and the defaults of all others.
-    Whole(BucketSpec),
     /// Other values for some settings.
     Patch(BucketPatch),
     /// No declaration any more.
@@ -47,12 +42,10 @@ pub(crate) enum Asked {
 pub(crate) enum Way {
     /// It must be empty.
     Short,
-    /// It moves unless all nodes say that it is empty.
+    /// It moves unless it is empty.
     ShortOrMoves,
     /// It keeps the number of its placement, and moves if it has another shape.
     Moves,
-    /// Not at all: the request would undo a move by what it leaves out. It is refused even if the bucket is empty.
-    Barred,
 }
 
 /// The [`BucketRecord::authored`] of a declaration that a link copies, and of the one that it replaces. A copy must never look later than its
@@ -63,364 +56,283 @@ pub(crate) struct Copied {
     pub(crate) replaced: u64,
 }
 
-/// A request to declare a bucket.
+/// A request to declare or delete a bucket.
 #[derive(Debug)]
 pub(crate) struct Declaring {
-    pub(crate) requester: Requester,
-    pub(crate) bucket: Bucket,
-    /// When to stop waiting for the ring, or for other patches.
-    pub(crate) deadline: Instant,
-    /// Whether it waits for another declaration of its bucket.
-    pub(crate) is_held_up: bool,
-    pub(crate) way: Way,
-    /// The change of the ring that it has proposed to move the bucket.
-    pub(crate) proposed_move: Option<u64>,
-    /// What the bucket's keys would lose, unless the client has confirmed that.
-    pub(crate) unconfirmed_loss: Option<String>,
+    bucket: Bucket,
+    asked: Asked,
     /// If a link copies another cluster's declaration.
     pub(crate) copied: Option<Copied>,
-    asked: Asked,
-    step: Step,
-    /// What the request last tried to store.
-    edit: Option<Edit>,
-    /// When the request last sent a declaration to all nodes, as a version.
-    pub(super) asked_at: Option<u64>,
-    rounds: u8,
+    /// When it stops waiting.
+    deadline: Instant,
+    /// Whether the short way has failed.
+    must_move: bool,
+    /// The index of the seal that it has made.
+    seal: Option<u64>,
+    /// The version and the seal that the bucket had when the last listing began.
+    listed: (u64, Option<u64>),
+    /// Whether that listing has found no key.
+    is_empty: bool,
+    proposed: Proposed,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    /// A patch finds out the latest declaration.
-    Learning,
-    /// The declaration can be worked out. If it needs another ring, it must pass a trial first.
-    Ready,
-    /// Everything that could refuse the declaration is checked, and nothing is stored.
-    Trial,
-    /// The ring may change for it.
-    Tried,
-    /// All nodes that can be reached have stored the record with this version.
-    Stored((u64, NodeId)),
-}
-
+/// What a declaration has proposed last.
 #[derive(Debug)]
-struct Edit {
-    /// The version of `before`.
-    base: (u64, NodeId),
-    before: BucketConfig,
-    after: BucketConfig,
+enum Proposed {
+    /// Nothing, or something after which it plans again.
+    Step,
+    Seal,
+    /// The end of its seal, after which it fails.
+    Unseal(Failure),
+    /// The bucket's configuration, and the ID of the change that moves it.
+    Record(Option<BucketConfig>, Option<u64>),
 }
 
-impl Edit {
-    /// Whether a setting that it has changed has its former value. One with a third value was changed by a later request.
-    fn is_undone_in(&self, now: &BucketConfig) -> bool {
-        macro_rules! any_undone {
-            ($($setting:ident),+) => {{
-                let BucketConfig { $($setting),+ } = now;
-                $((self.after.$setting != self.before.$setting && *$setting == self.before.$setting))||+
-            }};
+impl Wish for Declaring {
+    fn next(&mut self, control: &mut Control<'_>, news: News) -> Result<Next, Failure> {
+        let is_late = self.deadline <= control.cluster.now();
+        let next = match self.advance(control, news) {
+            Ok(Next::Wait(Err(failure))) if is_late => Err(failure),
+            next => next,
+        };
+        match next {
+            Err(failure) if self.has_sealed(control) => {
+                self.proposed = Proposed::Unseal(failure);
+                Ok(self.unseal())
+            }
+            next => next,
         }
-        any_undone!(placement, r, w, mode, durability, conflicts, ttl, max_siblings)
     }
 }
 
 impl Declaring {
-    pub(crate) fn new(cluster: &Cluster, requester: Requester, bucket: Bucket, asked: Asked) -> Declaring {
+    pub(crate) fn new(cluster: &Cluster, bucket: Bucket, asked: Asked) -> Declaring {
         Declaring {
-            requester,
             bucket,
-            deadline: cluster.now() + cluster.settings().timeout.max(PATIENCE),
-            step: match asked {
-                Asked::Whole(_) | Asked::Removal => Step::Ready,
-                Asked::Patch(_) => Step::Learning,
-            },
             asked,
-            is_held_up: false,
-            way: Way::Short,
-            proposed_move: None,
-            unconfirmed_loss: None,
             copied: None,
-            edit: None,
-            asked_at: None,
-            rounds: 0,
+            deadline: cluster.now() + (patience(cluster) - UNSEAL_BEFORE),
+            must_move: false,
+            seal: None,
+            listed: (0, None),
+            is_empty: false,
+            proposed: Proposed::Step,
         }
     }
 
-    /// Answers the client. A move that keeps all owners takes effect at once, so [`bucket_view`] cannot name it.
-    fn end(&self, control: &mut Control<'_>, mut reply: Reply) {
-        let topology = control
-            .cluster
-            .topology()
-            .filter(|topology| topology.has_taken_effect());
-        if let (Ok(Answer::Bucket(view)), Some(change)) = (&mut reply, topology.and_then(Topology::change))
-            && self.proposed_move == Some(change.id)
+    fn has_sealed(&self, control: &Control<'_>) -> bool {
+        self.seal.is_some() && control.catalog.seal_of(&self.bucket) == self.seal
+    }
+
+    fn unseal(&self) -> Next {
+        Next::Propose(vec![Update::Unseal(self.bucket.clone())])
+    }
+
+    fn advance(&mut self, control: &mut Control<'_>, news: News) -> Result<Next, Failure> {
+        let mut listing = None;
+        match (std::mem::replace(&mut self.proposed, Proposed::Step), news) {
+            (Proposed::Unseal(failure), _) => return Err(failure),
+            (Proposed::Record(config, change), News::Decided(..)) => return Ok(self.answer(control, config, change)),
+            (Proposed::Seal, News::Decided(index, stored)) => {
+                self.seal = Some(index);
+                let members = control.cluster.topology().map(Topology::members).unwrap_or_default();
+                let unaware: Vec<NodeId> = members.into_iter().filter(|member| !stored.contains(member)).collect();
+                self.check_sealed_without(control, &unaware)?;
+            }
+            (_, News::Listed(reply)) => listing = Some(reply),
+            _ => {}
+        }
+        let state = (
+            control.catalog.declared_version(&self.bucket),
+            control.catalog.seal_of(&self.bucket),
+        );
+        if state.1.is_some() && state.1 != self.seal {
+            return Ok(Next::Wait(Err(why_sealed(control.cluster, &self.bucket))));
+        }
+        let plan = plan(control, self)?;
+        let needs_seal = plan.changes_placement && matches!(plan.needs, Needs::Nothing | Needs::Topology(_));
+        if state.1.is_some() && !needs_seal {
+            return Ok(self.unseal());
+        }
+        self.is_empty &= self.listed == state;
+        if plan.must_be_empty && !self.is_empty {
+            match listing.filter(|_| self.listed == state) {
+                None => {
+                    self.listed = state;
+                    return self.list(control, &plan);
+                }
+                Some(Ok(Answer::Page(page))) if page.keys.is_empty() && page.next.is_none() => self.is_empty = true,
+                Some(reply) => return self.on_not_empty(control, &plan, reply),
+            }
+        }
+        if plan.changes_placement
+            && let Err(failure) = control.catalog.check_origin_may_change(&self.bucket)
         {
-            view.change = self.proposed_move;
+            return self.move_or_fail(control, &plan, failure);
         }
-        control.reply(self.requester, reply);
+        if needs_seal && state.1.is_none() {
+            self.proposed = Proposed::Seal;
+            return Ok(Next::Propose(vec![Update::Seal(self.bucket.clone())]));
+        }
+        Ok(self.propose(control, plan))
     }
 
-    /// Notes the shape that the bucket has, and the one that the request asks for.
-    pub(super) fn note_shapes(&mut self, present: Option<&Shape>, wanted: &Shape) {
-        let keeps_copies = matches!(&self.asked, Asked::Patch(patch) if patch.keeps_copies);
-        self.unconfirmed_loss = present
-            .filter(|_| keeps_copies)
-            .and_then(|present| loss(present, wanted));
+    fn propose(&mut self, control: &Control<'_>, plan: Plan) -> Next {
+        let config = plan.record.config.clone();
+        let (ring, change) = match plan.needs {
+            // Programs repeat their declarations at each start.
+            Needs::Nothing if plan.changes_nothing => return self.answer(control, config, None),
+            Needs::Nothing => (None, None),
+            Needs::Topology(next) => {
+                let change = next.change().filter(|_| plan.way == Way::Moves).map(|change| change.id);
+                (Some(update(control, *next)), change)
+            }
+            Needs::TopologyFirst(next) => return Next::Propose(vec![update(control, *next)]),
+            Needs::EndOfChange => {
+                self.is_empty = false;
+                let detail = RING_IS_CHANGING.to_owned();
+                return Next::Wait(Err(Failure::RingConflict { detail }));
+            }
+        };
+        self.proposed = Proposed::Record(config, change);
+        Next::Propose([Update::Bucket(plan.record)].into_iter().chain(ring).collect())
     }
 
-    pub(super) fn is_patch(&self) -> bool {
-        matches!(self.asked, Asked::Patch(_))
+    /// A move that keeps all owners takes effect at once, so [`bucket_view`] cannot name its `change`.
+    fn answer(&self, control: &Control<'_>, config: Option<BucketConfig>, change: Option<u64>) -> Next {
+        Next::Answer(config.map_or(Answer::Dropped, |config| {
+            let mut view = bucket_view(control.cluster, control.catalog, self.bucket.clone(), config, true);
+            view.change = view.change.or(change);
+            Answer::Bucket(view)
+        }))
     }
 
-    /// The whole declaration that the client wants, given what this node knows now. `None` if it wants none.
-    pub(super) fn spec(&mut self, cluster: &Cluster, catalog: &Catalog) -> Result<Option<BucketSpec>, Failure> {
-        let own = catalog.authored(&self.bucket);
-        if self
-            .copied
-            .is_some_and(|copied| own != copied.replaced && own != copied.authored)
+    /// The nodes that may not know the seal must be too few to acknowledge a write, or to elect a leader.
+    fn check_sealed_without(&mut self, control: &Control<'_>, unaware: &[NodeId]) -> Result<(), Failure> {
+        let (cluster, topology) = (&*control.cluster, &control.cluster.formed()?.topology);
+        let config = control.catalog.bucket_config(cluster, &self.bucket);
+        let mut partitions = topology.ring().partitions().ids(config.placement);
+        let has_majority =
+            |partition| topology.holders(partition).is_empty() || topology.has_majority_without(unaware, partition);
+        if unaware.is_empty() || (writes_to_majority(cluster, &config) && partitions.all(has_majority)) {
+            return Ok(());
+        }
+        Err(without(cluster, unaware.len()))
+    }
+
+    fn list(&self, control: &Control<'_>, plan: &Plan) -> Result<Next, Failure> {
+        let cluster = &*control.cluster;
+        let asks_all = plan.way != Way::Moves && cluster.members_if_all_reachable().is_some();
+        if plan.way != Way::Moves
+            && !may_check_emptiness(cluster, &control.catalog.bucket_config(cluster, &self.bucket))
         {
-            let reason = "it was declared here meanwhile".to_owned();
-            return Err(Failure::NotReady { reason });
+            return Err(without(
+                cluster,
+                cluster.count_members(|member| !cluster.is_reachable(member)),
+            ));
         }
-        let stored = catalog.bucket_config(cluster, &self.bucket);
-        let present = bucket_view(cluster, catalog, self.bucket.clone(), stored, true);
-        let has_several = has_several_regions(present.regions.as_ref()) && !present.config.placement.is_strong();
-        let wants_several = |spec: &BucketSpec| {
-            has_several_regions(spec.regions.as_ref()) && spec.consistency != Some(Consistency::Strong)
-        };
-        // Earlier writes may not have reached all owners yet, so the default `r` of another `w` could miss them.
-        let is_too_weak = |w: Level| {
-            let rank = |r: Level| {
-                r.required(present.n)
-                    .filter(|_| r.counted() == Counted::All)
-                    .unwrap_or(1)
-            };
-            w != Level::LocalQuorum && rank(w.cheapest_read(present.n)) < rank(present.config.r)
-        };
-        let kept_r = |spec: &BucketSpec| {
-            let r = present.config.r;
-            let fits = r.required(spec.regions.as_ref()?.copies()).is_some();
-            Some(if fits { r } else { Level::All })
-        };
-        match &mut self.asked {
-            Asked::Removal => Ok(None),
-            Asked::Whole(spec) if has_several && wants_several(spec) && spec.w.is_some_and(is_too_weak) => {
-                Ok(Some(BucketSpec {
-                    r: spec.r.or_else(|| kept_r(spec)),
-                    ..spec.clone()
-                }))
+        Ok(Next::List(ListRequest {
+            bucket: self.bucket.clone(),
+            prefix: Bytes::new(),
+            start: Bytes::new(),
+            limit: 1,
+            options: Options {
+                r: Some(if asks_all { Level::All } else { Level::Quorum }),
+                mode: Some(Mode::Strict),
+                ..Options::default()
+            },
+        }))
+    }
+
+    /// The listing has found keys, or has failed.
+    fn on_not_empty(&mut self, control: &mut Control<'_>, plan: &Plan, reply: Reply) -> Result<Next, Failure> {
+        let bucket = self.bucket.to_string();
+        let follower = control
+            .catalog
+            .followers(&self.bucket)
+            .next()
+            .filter(|_| self.has_sealed(control));
+        let failure = match (reply, follower) {
+            (Ok(_), _) if let Some(lost) = plan.unconfirmed_loss.clone() => Failure::NeedsConfirmation { bucket, lost },
+            (Ok(_), _) => Failure::BucketHoldsKeys {
+                bucket,
+                detail: why_keys_prevent(control, &plan.record, plan.way).into(),
+            },
+            (Err(_), Some((follower, _))) => {
+                let reason = format!(
+                    "another cluster follows bucket {bucket}, and may not have got its last deletes yet; try again; if that cluster is gone for good, delete \
+                     consumer {follower}"
+                );
+                return Ok(Next::Wait(Err(Failure::NotReady { reason })));
             }
-            Asked::Whole(spec) if spec.w.is_some() || !wants_several(spec) => Ok(Some(spec.clone())),
-            // Programs repeat their declarations.
-            Asked::Whole(spec) if has_several => Ok(Some(BucketSpec {
-                r: spec.r.or_else(|| kept_r(spec)),
-                w: Some(present.config.w),
-                ..spec.clone()
-            })),
-            Asked::Whole(_) => Err(unnamed_w()),
-            Asked::Patch(_) if present.n == 0 => Err(cluster.no_owners(present.config.placement)),
-            Asked::Patch(patch) => {
-                let gets_several = !has_several && wants_several(&patch.applied_to(&present)?);
-                if gets_several && !matches!(patch.w, Patch::Set(_)) {
-                    return Err(unnamed_w());
-                }
-                // A default `r` follows `w`. The patch remembers that, because it is applied again after the ring has changed.
-                let (r, w) = (present.config.r, present.config.w);
-                let follows_to = |next| next != w && r == w.cheapest_read(present.n) && !is_too_weak(next);
-                let follows = match patch.w {
-                    Patch::Keep => false,
-                    Patch::Set(next) if has_several => follows_to(next),
-                    Patch::Reset if has_several => follows_to(Level::Quorum),
-                    Patch::Set(Level::Quorum) | Patch::Reset => matches!(r, Level::Quorum | Level::LocalQuorum),
-                    Patch::Set(_) => gets_several && matches!(r, Level::Quorum | Level::LocalQuorum),
-                };
-                if follows && patch.r == Patch::Keep {
-                    patch.r = Patch::Reset;
-                }
-                patch.applied_to(&present).map(Some)
+            // After a restart, owners soon count in strict listings again.
+            (Err(failure), None)
+                if control.cluster.members_if_all_reachable().is_some() && self.has_time(control, plan) =>
+            {
+                return Ok(Next::Wait(Err(failure)));
+            }
+            (Err(failure), None) => failure,
+        };
+        self.move_or_fail(control, plan, failure)
+    }
+
+    /// A declaration that could also move its bucket leaves half of its time for that.
+    fn has_time(&self, control: &Control<'_>, plan: &Plan) -> bool {
+        plan.way != Way::ShortOrMoves || control.cluster.now() + patience(control.cluster) / 2 < self.deadline
+    }
+
+    fn move_or_fail(&mut self, control: &mut Control<'_>, plan: &Plan, failure: Failure) -> Result<Next, Failure> {
+        if plan.way != Way::ShortOrMoves {
+            return Err(failure);
+        }
+        (self.must_move, self.is_empty) = (true, false);
+        self.advance(control, News::Nothing)
+    }
+}
+
+/// Whether a listing can show now that a bucket has none of the writes that were acknowledged with its settings.
+pub(super) fn may_check_emptiness(cluster: &Cluster, config: &BucketConfig) -> bool {
+    writes_to_majority(cluster, config) || cluster.members_if_all_reachable().is_some()
+}
+
+fn writes_to_majority(cluster: &Cluster, config: &BucketConfig) -> bool {
+    config.mode == Mode::Strict
+        && match config.w {
+            Level::Quorum | Level::EachQuorum | Level::All => true,
+            Level::LocalQuorum => false,
+            level => {
+                level.required(cluster.copies_of(config.placement)) > Some(cluster.copies_of(config.placement) / 2)
             }
         }
-    }
-
-    /// A patch that leaves the shape alone keeps the levels as they are stored, and not as they are shown. A bucket that is moving shows them
-    /// for its next shape, which it does not get if the move is cancelled.
-    pub(super) fn keep_levels(&self, stored: &BucketConfig, next: &mut BucketConfig) {
-        let Asked::Patch(patch) = &self.asked else { return };
-        if let (Patch::Keep, Patch::Keep, Patch::Keep) = (&patch.n, &patch.regions, &patch.consistency) {
-            for (asked, level, stored) in [(&patch.r, &mut next.r, stored.r), (&patch.w, &mut next.w, stored.w)] {
-                if matches!(asked, Patch::Keep) {
-                    *level = stored;
-                }
-            }
-        }
-    }
-
-    /// What it makes of [`BucketRecord::lacks_keys`]. `None` if that stays.
-    pub(super) fn lacks_keys(&self) -> Option<bool> {
-        match &self.asked {
-            Asked::Patch(patch) => patch.lacks_keys,
-            Asked::Whole(_) | Asked::Removal => None,
-        }
-    }
-
-    /// The short way has failed, so the request begins again as a move.
-    pub(super) fn move_instead(&mut self) {
-        (self.way, self.step) = (Way::Moves, Step::Ready);
-    }
-
-    /// Begins the trial, unless the declaration has passed it. Returns whether it did.
-    pub(super) fn begin_trial(&mut self) -> bool {
-        let begins = self.step == Step::Ready;
-        if begins {
-            self.step = Step::Trial;
-        }
-        begins
-    }
-
-    /// Whether the declaration is only to be checked.
-    pub(super) fn is_trial(&self) -> bool {
-        self.step == Step::Trial
-    }
-
-    /// The request is about to store this configuration.
-    pub(super) fn note_config(&mut self, cluster: &Cluster, catalog: &Catalog, config: &BucketConfig) {
-        let mut before = catalog.bucket_config(cluster, &self.bucket);
-        before.placement = before.placement.declared();
-        self.edit = Some(Edit {
-            base: catalog.declared_by(&self.bucket),
-            before,
-            after: config.clone(),
-        });
-    }
-
-    /// Whether it is a patch, and another declaration has arrived since it was applied.
-    pub(super) fn is_outdated(&self, catalog: &Catalog) -> bool {
-        let is_older = |edit: &Edit| edit.base != catalog.declared_by(&self.bucket);
-        self.is_patch() && self.edit.as_ref().is_some_and(is_older)
-    }
 }
 
-/// What each key loses by this move, if it loses copies or a region.
-fn loss(present: &Shape, wanted: &Shape) -> Option<String> {
-    let is_kept =
-        |region: &str| (wanted.regions()).is_some_and(|regions| regions.iter().any(|(kept, _)| kept == region));
-    let regions = present.regions().into_iter().flat_map(Regions::iter);
-    let regions: Vec<&str> = regions
-        .map(|(region, _)| region)
-        .filter(|region| !is_kept(region))
-        .collect();
-    let (now, then) = (present.copies(), wanted.copies());
-    let copies = (then < now).then(|| format!("{} of the {now} copies of each key", now - then));
-    let regions = (!regions.is_empty()).then(|| format!("its place in {}", and(regions)));
-    let lost: Vec<String> = copies.into_iter().chain(regions).collect();
-    (!lost.is_empty()).then(|| lost.join(", and "))
+/// The refusal if so many members that are away may have keys of the bucket, or take some.
+fn without(cluster: &Cluster, away: usize) -> Failure {
+    let all = cluster.member_count();
+    cluster.too_few_members(all, all.saturating_sub(away), Outcome::None)
 }
 
-/// Takes the next step. Returns the request if that is to work out its declaration, which may need another ring.
-pub(super) fn advance_declaration(control: &mut Control<'_>, mut declaring: Declaring) -> Option<Declaring> {
-    match declaring.step {
-        Step::Learning => learn(control, declaring),
-        Step::Stored(version) => return check_stored(control, declaring, version),
-        Step::Ready | Step::Tried => return Some(declaring),
-        Step::Trial => {
-            declaring.step = Step::Tried;
-            return Some(declaring);
+/// Tells the client why a bucket that has keys cannot get this record, and what to do.
+fn why_keys_prevent(control: &Control<'_>, record: &BucketRecord, way: Way) -> &'static str {
+    let present = control.catalog.bucket_config(control.cluster, &record.bucket).placement;
+    let mut placements = control.catalog.placements(control.cluster);
+    let shares_placement =
+        placements.any(|(other, used)| *other != record.bucket && used.eventual() == present.eventual());
+    match &record.config {
+        None => "only an empty bucket can be deleted; delete its keys first",
+        Some(config) if config.placement.is_strong() != present.is_strong() => {
+            "`consistency` can change only while it is empty; declare another bucket, and copy the keys with `annulus bucket copy`"
+        }
+        Some(_) if way == Way::Moves => "while it has keys, `conflicts` can change only between `siblings` and `lww`",
+        Some(_) if present.is_strong() && !present.is_definable() => {
+            "this strong bucket shares its groups with others, because too many had their own when it was declared, so `n` and `regions` can change only while it is empty; declare another \
+             bucket, and copy the keys with `annulus bucket copy`"
+        }
+        Some(_) if present.is_strong() && shares_placement => {
+            "it is strong, and shares its placement with other buckets; move all of them with one request to /v1/cluster/changes"
+        }
+        Some(_) => {
+            "its shape can change only while it is empty; declare another bucket, and copy the keys with `annulus bucket copy`"
         }
     }
-    None
-}
-
-fn learn(control: &mut Control<'_>, declaring: Declaring) {
-    if let Err(detail) = control.catalog.buckets().check_limits(&declaring.bucket) {
-        return control.reply(declaring.requester, Err(Failure::LimitReached { detail }));
-    }
-    let undeclared = || BucketRecord {
-        bucket: declaring.bucket.clone(),
-        version: 0,
-        by: NodeId(0),
-        config: None,
-        eras: Vec::new(),
-        placed: 0,
-        authored: None,
-        lacks_keys: false,
-    };
-    let known = control
-        .catalog
-        .buckets()
-        .get(&declaring.bucket)
-        .cloned()
-        .unwrap_or_else(undeclared);
-    declare_for(
-        control,
-        declaring.requester,
-        Declaration::Bucket(known),
-        Some(declaring),
-    );
-}
-
-/// The nodes have answered whether they have stored `record`.
-pub(super) fn on_replicated(
-    control: &mut Control<'_>,
-    mut declaring: Declaring,
-    record: &BucketRecord,
-    mut reply: Reply,
-) {
-    if let (Step::Learning, Err(Failure::QuorumUnreachable { outcome, .. })) = (declaring.step, &mut reply) {
-        *outcome = Outcome::None;
-    }
-    if reply.is_err() || !declaring.is_patch() {
-        return declaring.end(control, reply);
-    }
-    declaring.step = match declaring.step {
-        Step::Learning => Step::Ready,
-        _ => Step::Stored(record.version()),
-    };
-    control.resumed.push_back(declaring);
-}
-
-/// Ends a patch, unless another declaration has overtaken the one with this version.
-fn check_stored(control: &mut Control<'_>, mut declaring: Declaring, version: (u64, NodeId)) -> Option<Declaring> {
-    let edit = declaring.edit.as_ref().expect("a patch is applied before it is stored");
-    // A bucket that was deleted meanwhile stays deleted.
-    let later = control.catalog.buckets().get(&declaring.bucket);
-    let later = later
-        .filter(|record| record.version() != version && !record.is_removed())
-        .cloned();
-    let config = control
-        .catalog
-        .buckets()
-        .config(&declaring.bucket)
-        .unwrap_or(&edit.after)
-        .clone();
-    let is_mark_undone = |later: &BucketRecord| declaring.lacks_keys() == Some(!later.lacks_keys);
-    let is_undone = later
-        .as_ref()
-        .is_some_and(|later| edit.is_undone_in(&config) || is_mark_undone(later));
-    let goes_on = declaring.rounds < MAX_ROUNDS && control.cluster.now() < declaring.deadline;
-    declaring.rounds += 1;
-    let reply = match later {
-        Some(_) if goes_on && is_undone => {
-            declaring.step = Step::Ready;
-            return Some(declaring);
-        }
-        // It includes the patch, but may be overtaken itself.
-        Some(later) if goes_on => {
-            declare_for(
-                control,
-                declaring.requester,
-                Declaration::Bucket(later),
-                Some(declaring),
-            );
-            return None;
-        }
-        _ if is_undone => Err(timed_out(1, 0, Outcome::Unknown)),
-        _ => Ok(Answer::Bucket(bucket_view(
-            control.cluster,
-            control.catalog,
-            declaring.bucket.clone(),
-            config,
-            true,
-        ))),
-    };
-    declaring.end(control, reply);
-    None
 }

@@ -2,7 +2,6 @@
 //!
 //! Nothing depends on there being only one runner: applying a key again changes nothing, and every earlier position is safe (ADR 35).
 
-pub(crate) mod changing;
 mod cluster_runner;
 pub(crate) mod inventory;
 pub(crate) mod operator;
@@ -26,7 +25,7 @@ use self::source::url_of;
 use crate::catalog::{BucketLink, ClusterLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::merging::store_due_reports;
+use crate::control::gossiped::store_due_reports;
 use crate::data::store::Store;
 use crate::io::{Call, Effect};
 use crate::requester::Requester;

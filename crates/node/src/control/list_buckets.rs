@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_coordinator::{Agreed, Answer, BackupSurvey, BucketView, BucketsView, Inventory, Level, Mode, Reply};
+use annulus_metadata::Record;
 use annulus_protocol::Message;
 use annulus_ring::{Bucket, NodeId, Placement};
 use annulus_sorting::Gather as _;
 
-use crate::catalog::{Catalog, Record, default_config};
+use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
 use crate::control::bucket::bucket_view;
 use crate::control::links::inventory::with_listing;
@@ -212,13 +213,13 @@ fn survey(cluster: &Cluster, catalog: &Catalog, took: Duration, work: BucketsWor
         complete_until_ms: (agreed > Agreed::TooFew).then(|| cluster.wall_millis_before(took)),
         buckets,
         access: Arc::clone(catalog.shown_access()),
-        access_fingerprint: catalog.access().fingerprint(),
+        access_fingerprint: catalog.access_fingerprint(),
     })))
 }
 
 /// Nodes with the same declarations and accounts have the same one.
 fn catalog_fingerprint(catalog: &Catalog) -> u64 {
-    catalog.buckets().fingerprint() ^ catalog.access().fingerprint()
+    catalog.buckets().fingerprint() ^ catalog.access_fingerprint()
 }
 
 pub(crate) fn on_list_buckets(control: &mut Control<'_>, from: NodeId, request: u64, after: Option<&Bucket>) {

@@ -2,15 +2,15 @@
 
 use annulus_causality::Instant;
 use annulus_coordinator::Failure;
-use annulus_membership::{Action, Advertised, Gossip, Hello, Liveness, Pace, next_incarnation};
+use annulus_membership::{Action, Gossip, Hello, Liveness, Pace, next_incarnation};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{AccessRecord, BucketRecord, Heartbeat, LinkRecord, Message};
-use annulus_ring::{NodeId, NodeName, Topology, plan};
+use annulus_protocol::{Heartbeat, Message};
+use annulus_ring::{NodeId, NodeName, Topology};
 use rand::RngExt;
 
 use crate::cluster::{Cluster, records};
-use crate::control::merging::{compare_records, hear_declarations, send_link_progress};
-use crate::control::topology::on_formed;
+use crate::control::gossiped::{compare_records, send_link_progress};
+use crate::control::metadata::{compare_metadata, on_formed};
 use crate::control::{Control, ControlPlane};
 use crate::data::store::Store;
 use crate::data::store::durable::Completion;
@@ -19,11 +19,11 @@ use crate::io::{Effect, Severity};
 /// No clock is wrong by more than a year.
 const LARGEST_CLOCK_ERROR_MILLIS: u64 = 365 * 24 * 3600 * 1000;
 
-/// The fingerprints of a peer's accounts and links, from its gossip.
+/// The fingerprints of a peer's consumers and revocations, from its gossip.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fingerprints {
-    pub(crate) access: u64,
-    pub(crate) links: u64,
+    pub(crate) consumers: u64,
+    pub(crate) revocations: u64,
 }
 
 impl ControlPlane {
@@ -61,7 +61,7 @@ impl ControlPlane {
         });
     }
 
-    /// Sends the peer what it lacks: this node's ring if the peer's is older, and then all declarations, accounts and links if they differ.
+    /// Sends the peer the metadata, consumers and revocations that it may lack.
     pub(crate) fn on_gossip(
         &mut self,
         control: &mut Control<'_>,
@@ -73,29 +73,33 @@ impl ControlPlane {
             gossip.pace = Pace::Regular;
         }
         let theirs = gossip.advertised;
-        let has_finished = |cluster: &Cluster| cluster.advertised_now(from).is_some_and(|said| said.unfinished == 0);
-        let had_finished = has_finished(control.cluster);
+        let before = control.cluster.advertised(from);
         self.membership_event(control, |membership, now, actions| {
             membership.on_gossip(now, from, gossip, actions)
         });
-        self.note_forked_peers(control);
-        compare_rings(control, from, theirs);
-        compare_records::<AccessRecord>(control, from, fingerprints.access);
-        compare_records::<LinkRecord>(control, from, fingerprints.links);
-        if control.cluster.topology().is_none() {
-            return;
-        }
-        compare_records::<BucketRecord>(control, from, theirs.buckets_fingerprint);
-        hear_declarations(control.cluster, control.catalog);
-        let is_news = !had_finished && has_finished(control.cluster);
-        if is_news && control.store.failure().is_none() {
-            control.cluster.note_absent();
-            self.ring_changes.advance_if_done(control);
+        // A peer that has just come back is not about to get the last decisions.
+        let settled = before.map_or(control.cluster.edition(), |_| control.log.settled);
+        compare_metadata(control, from, theirs.edition, settled);
+        compare_records(
+            control.outbox,
+            control.catalog.consumers(),
+            from,
+            fingerprints.consumers,
+        );
+        compare_records(
+            control.outbox,
+            control.catalog.revocations(),
+            from,
+            fingerprints.revocations,
+        );
+        control.catalog.hear_revocations(from, fingerprints.revocations);
+        if before != Some(theirs) {
+            control.log.tend_now(control.cluster);
         }
     }
 
-    /// A fork makes a peer unreachable, although membership may notice no change.
-    pub(crate) fn note_forked_peers(&mut self, control: &mut Control<'_>) {
+    /// A stranger cannot be reached, although membership may notice no change.
+    pub(crate) fn note_strangers(&mut self, control: &mut Control<'_>) {
         while let Some(peer) = control.cluster.take_changed_peer() {
             let liveness = control.cluster.membership().liveness(peer);
             self.on_changed(control, peer, liveness);
@@ -156,8 +160,7 @@ impl ControlPlane {
                         .store
                         .region_report_for(control.cluster, control.outbox, to)
                         .map(Box::new),
-                    access_fingerprint: control.catalog.access().fingerprint(),
-                    links_fingerprint: control.catalog.links().records().fingerprint(),
+                    revocations_fingerprint: control.catalog.revocations().fingerprint(),
                     losses: control.store.losses(),
                     has_hints: control.store.has_hints(),
                     vouching: control.cluster.vouching_for(to),
@@ -178,19 +181,18 @@ impl ControlPlane {
             Action::Formed {
                 cluster: id,
                 key,
-                members,
+                founders,
                 replicas,
                 partitions,
             } => {
-                on_formed(control, (id, key), plan(None, members, partitions, replicas));
+                records::put_cluster(control.store, id, &key);
+                on_formed(control, &founders, partitions, replicas);
             }
             Action::Joined { cluster: id, key } => {
                 records::put_cluster(control.store, id, &key);
                 control.cluster.persist_members(control.store);
                 // The ring may already assign partitions to this node, and it has no data of them.
                 control.store.recover_all(control.cluster, control.outbox);
-                control.cluster.forget_votes(control.store);
-                control.cluster.forget_declarations();
                 control.outbox.push(Effect::Formed {
                     cluster: id.to_string(),
                     copies: None,
@@ -215,6 +217,7 @@ impl ControlPlane {
             control.outbox.log(severity, text);
             self.overviews.events.on_liveness(control.cluster, node, liveness);
         }
+        control.log.on_reachability(control.cluster, node);
         if control.cluster.is_reachable(node) {
             control.cluster.try_end_startup();
             send_link_progress(control, node);
@@ -243,8 +246,7 @@ impl ControlPlane {
         let last = seen.max(control.cluster.incarnation());
         self.begin_incarnation(control, last, control.cluster.wall_millis());
         control.store.recover_all(control.cluster, control.outbox);
-        // It keeps its votes in groups: a start whose first sync has failed looks the same. Only a witness proves that the disk is old.
-        control.cluster.forget_votes(control.store);
+        // It keeps its votes: a start whose first sync has failed looks the same. Only a witness proves that the disk is old.
         let text = "A peer has seen a later incarnation of this node than its data directory knows. The directory was \
                     restored from a backup or cloned. The node continues with a new incarnation. Its partitions are \
                     recovering: they answer no reads until it has caught up with the other owners.";
@@ -255,7 +257,7 @@ impl ControlPlane {
     pub(crate) fn leave_doubtful_incarnation(&mut self, control: &mut Control<'_>) {
         if control
             .cluster
-            .take_doubt_of_incarnation(control.store, || control.catalog.has_had_followers())
+            .settle_incarnation(control.store, || control.catalog.has_had_followers())
         {
             self.begin_incarnation(
                 control,
@@ -276,22 +278,6 @@ impl ControlPlane {
     }
 }
 
-fn compare_rings(control: &mut Control<'_>, from: NodeId, theirs: Advertised) {
-    let epoch = control.cluster.epoch();
-    if theirs.epoch < epoch {
-        control.cluster.send_topology(control.outbox, from);
-    } else if theirs.epoch == epoch && theirs.topology_fingerprint != control.cluster.topology_fingerprint() {
-        // A member compares the two, and may propose a later epoch.
-        control.cluster.send_topology(control.outbox, from);
-        let name = control.cluster.name_of(from);
-        let text = format!(
-            "{name} has a different ring for epoch {epoch}. All members must have the same one. Unless a later epoch follows \
-             within seconds, stop the node whose directory was restored, and start it with --restored."
-        );
-        control.outbox.warn_once("epoch", text);
-    }
-}
-
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
     cluster.hear_time(hello.record.id(), hello.clock, hello.wall.millis);
@@ -303,7 +289,8 @@ fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
 fn check_witness(control: &mut Control<'_>, answer: &Hello) {
     let cluster = &mut *control.cluster;
     // After a restore, a node outside the ring reports disks that the cluster has given up on purpose.
-    let is_outside = |ring: &Topology| ring.generation() > 0 && ring.member(answer.record.id()).is_none();
+    let is_outside =
+        |ring: &Topology| cluster.lineage().has_ancestors() && !ring.members().contains(&answer.record.id());
     if cluster.is_incarnation_safe() && cluster.topology().is_some_and(is_outside) {
         return;
     }
@@ -311,7 +298,7 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
         .witnessed
         .is_some_and(|said| control.store.accept_if_later(cluster, said))
     {
-        cluster.forget_votes(control.store);
+        control.log.distrust(cluster, control.store, control.rng);
         let (data, cx) = &mut control.data_path();
         data.requests.groups.distrust(cx);
         if control.store.has_recovered_all() {

@@ -15,8 +15,8 @@ use crate::control::{Control, ControlPlane};
 pub(super) struct News {
     wall_clock_offset: i64,
     silent: Vec<NodeId>,
-    /// Those of the consumers, the accounts and the links.
-    fingerprints: [u64; 3],
+    /// Those of the consumers and the revocations.
+    fingerprints: [u64; 2],
     is_full: bool,
     regions: Option<RegionReport>,
     losses: Losses,
@@ -39,11 +39,7 @@ impl News {
         is_settled.then(|| News {
             wall_clock_offset: cluster.time().wall_clock_offset(),
             silent: cluster.silent_members(),
-            fingerprints: [
-                catalog.consumers().fingerprint(),
-                catalog.access().fingerprint(),
-                catalog.links().records().fingerprint(),
-            ],
+            fingerprints: [catalog.consumers().fingerprint(), catalog.revocations().fingerprint()],
             is_full: cluster.is_full(),
             regions: store.region_report_for(cluster, control.outbox, cluster.me()),
             losses: store.losses(),

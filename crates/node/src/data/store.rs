@@ -18,7 +18,6 @@ pub(crate) mod late;
 mod layout;
 pub(crate) mod losses;
 pub(crate) mod objects;
-mod old_ring;
 mod readiness;
 mod records;
 mod region_lag;
@@ -44,7 +43,6 @@ use self::heard::HeardClocks;
 use self::last_copies::UncheckedCopies;
 use self::losses::{KnownLosses, Loss};
 use self::objects::HANDOFF_INTERVAL;
-use self::old_ring::AssumedRing;
 use self::records::Memory;
 use self::region_lag::RegionLags;
 use self::staleness::Gaps;
@@ -81,7 +79,6 @@ pub(crate) struct Store {
     pub(super) unchecked_copies: UncheckedCopies,
     stragglers: Stragglers,
     pub(super) witness: Witness,
-    assumed_ring: Option<AssumedRing>,
     pub(super) losses: KnownLosses,
     /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
     history_from: u64,
@@ -128,7 +125,6 @@ impl Store {
         last_incarnation: u64,
     ) -> Result<Store, OpenError> {
         let Memory {
-            assumed_ring,
             losses,
             mut witness,
             history_from,
@@ -160,7 +156,6 @@ impl Store {
             unchecked_copies: UncheckedCopies::default(),
             stragglers: Stragglers::Unknown,
             witness,
-            assumed_ring,
             losses,
             history_from,
             frozen: Frozen::default(),

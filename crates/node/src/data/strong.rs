@@ -6,7 +6,6 @@
 
 mod claims;
 pub(crate) mod closed;
-mod election;
 mod expiry;
 mod judge;
 mod lifetime;
@@ -21,6 +20,7 @@ mod undone;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulus_causality::Instant;
+use annulus_consensus::election::Election;
 use annulus_consensus::log::{Envelope, Replica};
 use annulus_protocol::Told;
 use annulus_ring::{Group, NodeId, Placement};
@@ -87,7 +87,7 @@ struct Held {
     writers: VecDeque<Waiter>,
     /// A snapshot that waits until catching up has brought its writes, with its sender.
     snapshot: Option<(NodeId, Envelope)>,
-    election: Option<election::Election>,
+    election: Option<Election>,
 }
 
 /// Groups that need the same work, and when it is due.

@@ -6,6 +6,7 @@ use annulus_coordinator::{Answer, Failure, Request};
 use crate::control::access::on_access;
 use crate::control::backup::on_backup_request;
 use crate::control::bucket::read_bucket;
+use crate::control::changes;
 use crate::control::consumer::{check_consumer_rights, consumer_views, delete_consumer, put_consumer, read_consumer};
 use crate::control::declaring::{Asked, Declaring};
 use crate::control::inspect::sizes::estimate_sizes;
@@ -14,6 +15,7 @@ use crate::control::links::operator::on_link_request;
 use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::control::ring_change::plan::plan_change;
 use crate::control::ring_change::view::{change_view, change_views};
+use crate::control::ring_change::{Begin, Cancel};
 use crate::control::views::{cluster_view, locate, recording_view, ring_view};
 use crate::io::ClientId;
 use crate::node::Node;
@@ -40,7 +42,6 @@ impl Node {
         let admission = match request {
             Request::ChangeRing(_) | Request::CancelRingChange(_) => control.check_ring_admission(),
             Request::List(_)
-            | Request::DeclareBucket(..)
             | Request::PatchBucket(..)
             | Request::DropBucket(_)
             | Request::PutConsumer(..)
@@ -68,17 +69,19 @@ impl Node {
             }
             Request::Inventory(request) => return on_inventory_request(control, requester, *request),
             Request::Backup(request) => return on_backup_request(control, requester, *request),
-            Request::DeclareBucket(bucket, spec) => {
-                let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Whole(spec));
-                return plane.ring_changes.declare(control, declaring);
-            }
             Request::PatchBucket(bucket, patch) => {
-                let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Patch(*patch));
-                return plane.ring_changes.declare(control, declaring);
+                return changes::begin(
+                    control,
+                    requester,
+                    Declaring::new(control.cluster, bucket, Asked::Patch(*patch)),
+                );
             }
             Request::DropBucket(bucket) => {
-                let declaring = Declaring::new(control.cluster, requester, bucket, Asked::Removal);
-                return plane.ring_changes.declare(control, declaring);
+                return changes::begin(
+                    control,
+                    requester,
+                    Declaring::new(control.cluster, bucket, Asked::Removal),
+                );
             }
             Request::GetBucket(bucket) => control
                 .store
@@ -100,8 +103,10 @@ impl Node {
             Request::Init(nodes) => plane
                 .init(control, nodes)
                 .map(|()| Answer::Cluster(cluster_view(control.cluster))),
-            Request::ChangeRing(spec) => return plane.ring_changes.begin(control, requester, &spec),
-            Request::CancelRingChange(id) => return plane.ring_changes.cancel(control, requester, &id),
+            Request::ChangeRing(spec) => return changes::begin(control, requester, Begin::new(spec)),
+            Request::CancelRingChange(id) => {
+                return changes::begin(control, requester, Cancel { id, is_decided: false });
+            }
             Request::PlanRing(spec) => plan_change(control, &spec).map(|(_, view)| Answer::RingPlan(view)),
             Request::RingChanges => control
                 .cluster
@@ -154,7 +159,9 @@ impl Node {
             Request::ExplainKey(bucket, key) => return plane.overviews.explain_key(control, requester, &bucket, &key),
             Request::Overview => return plane.overviews.start_overview(control, requester),
             Request::History(node) => return plane.overviews.start_history(control, requester, node.as_deref()),
-            Request::Events => Ok(Answer::Events(plane.overviews.events.view(control.cluster))),
+            Request::Events => Ok(Answer::Events(
+                plane.overviews.events.view(control.cluster, control.catalog),
+            )),
             Request::Sizes => return estimate_sizes(control, requester),
             Request::Recording => Ok(Answer::Recording(Box::new(recording_view(
                 control.cluster,

@@ -1,21 +1,19 @@
 //! Passes each message of a peer, and each completed sync, to the part that handles it.
 
 use annulus_coordinator::{EventKind, Place};
-use annulus_protocol::{ConsumerRecord, Message, Refusal, Testimony};
+use annulus_protocol::{Message, Refusal, Testimony};
 use annulus_ring::NodeId;
 
 use crate::cluster::epoch::{HeardEpoch, exchanges_dots};
-use crate::cluster::ring::DurableTopology;
+use crate::control::ControlPlane;
 use crate::control::ceiling::is_plausible;
-use crate::control::declare::on_declared;
-use crate::control::holding::{on_hold, on_still_held};
+use crate::control::gossiped::{merge_cluster_progress, merge_link_progress, merge_records, on_publish, on_published};
 use crate::control::links::inventory::{on_changed_listed, on_list_changed};
 use crate::control::list_buckets::{BucketsPart, on_buckets_listed, on_list_buckets};
-use crate::control::merging::{
-    compare_records, merge_cluster_progress, merge_link_progress, merge_records, on_declare,
-};
+use crate::control::log::founding::on_recover;
+use crate::control::log::{on_decided, on_envelope, on_propose};
+use crate::control::metadata::{confirm_epoch, on_metadata};
 use crate::control::peers::Fingerprints;
-use crate::control::topology::{confirm_epoch, on_topology, on_topology_durable};
 use crate::data::feeds::majority::on_probe;
 use crate::data::replication::handoff::{on_hint, on_hints_wait};
 use crate::data::request::list::on_peer_list;
@@ -27,10 +25,31 @@ use crate::node::Node;
 impl Node {
     /// Whether a message may be handled. If not, it is dropped.
     pub(super) fn accepts(&mut self, from: NodeId, message: &Message) -> bool {
-        is_plausible(&self.cluster, &mut self.outbox, from, message)
-            && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
-            && self.cluster.screen_generation(&mut self.outbox, from, message)
-            && self.cluster.screen_fork(&mut self.outbox, from, message)
+        let cluster = &mut self.cluster;
+        if !is_plausible(cluster, &mut self.outbox, from, message) {
+            return false;
+        }
+        match message {
+            Message::Metadata(_) => return true,
+            Message::Gossip {
+                gossip,
+                is_epoch_confirmed,
+                ..
+            } => {
+                cluster.hear_edition(
+                    &mut self.store,
+                    &mut self.outbox,
+                    from,
+                    gossip.advertised.edition,
+                    *is_epoch_confirmed,
+                );
+                self.with_control(ControlPlane::note_strangers);
+            }
+            // A node without metadata cannot tell which generation these belong to.
+            Message::Consumers(_) | Message::Revocations(_) if cluster.topology().is_none() => return false,
+            _ => {}
+        }
+        !self.cluster.is_stranger(from) && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
@@ -152,8 +171,7 @@ impl Node {
                 is_epoch_confirmed,
                 is_full,
                 regions,
-                access_fingerprint,
-                links_fingerprint,
+                revocations_fingerprint,
                 losses,
                 has_hints,
                 vouching,
@@ -161,6 +179,7 @@ impl Node {
                 let (plane, control) = &mut self.control_plane();
                 control.cluster.hear_vouching(from, vouching);
                 let heard = HeardEpoch {
+                    edition: gossip.advertised.edition,
                     epoch: gossip.advertised.epoch,
                     is_confirmed: is_epoch_confirmed,
                 };
@@ -180,39 +199,29 @@ impl Node {
                     control.store.note_writes_in_flight(control.cluster);
                 }
                 let fingerprints = Fingerprints {
-                    access: access_fingerprint,
-                    links: links_fingerprint,
+                    consumers: consumers_fingerprint,
+                    revocations: revocations_fingerprint,
                 };
                 plane.on_gossip(control, from, *gossip, fingerprints);
-                compare_records::<ConsumerRecord>(control, from, consumers_fingerprint);
             }
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
             Message::Echoed { sent } => self.cluster.on_echoed(from, sent),
-            Message::Topology(bytes) => self.with_control(|plane, control| {
-                if let Some(other) = on_topology(control, from, &bytes) {
-                    plane.ring_changes.on_second_decision(control, &other);
-                }
-                plane.note_forked_peers(control);
-            }),
-            Message::Ballot { epoch, ballot, step } => {
-                self.with_control(|plane, control| plane.ring_changes.on_ballot(control, from, epoch, ballot, step));
-            }
 
-            // The catalog.
-            Message::Buckets(records) => merge_records(&mut self.control(), records),
-            Message::Consumers(records) => merge_records(&mut self.control(), records),
-            Message::Access(records) => merge_records(&mut self.control(), records),
-            Message::Links(records) => merge_records(&mut self.control(), records),
+            // The metadata.
+            Message::Metadata(metadata) => _ = on_metadata(&mut self.control(), from, metadata),
+            Message::Propose(command) => on_propose(&mut self.control(), command),
+            Message::Recover(command) => on_recover(&mut self.control(), command),
+            Message::Decided { after, index, command } => on_decided(&mut self.control(), after, index, command),
+            Message::Log { generation, envelope } => on_envelope(&mut self.control(), from, generation, *envelope),
+
+            // What travels by gossip.
+            Message::Consumers(records) => _ = merge_records(&mut self.control(), records),
+            Message::Revocations(records) => _ = merge_records(&mut self.control(), records),
             Message::LinkProgress(reports) => merge_link_progress(&mut self.control(), reports),
             Message::ClusterProgress { link, report } => merge_cluster_progress(&mut self.control(), link, *report),
-            Message::Declare { request, record } => on_declare(&mut self.control(), from, request, &record),
-            Message::DeclareConsumer { request, record } => on_declare(&mut self.control(), from, request, &record),
-            Message::DeclareAccess { request, record } => on_declare(&mut self.control(), from, request, &*record),
-            Message::DeclareLink { request, record } => on_declare(&mut self.control(), from, request, &*record),
-            Message::Declared { request } => on_declared(&mut self.control(), request, from),
-            Message::Hold { request, bucket, rank } => on_hold(&mut self.control(), from, request, bucket, rank),
-            Message::StillHeld { bucket, rank } => on_still_held(&mut self.control(), from, bucket, rank),
-            Message::Release { bucket, rank } => self.catalog.release_writes(&mut self.store, &bucket, rank),
+            Message::DeclareConsumer { request, record } => on_publish(&mut self.control(), from, request, record),
+            Message::Revoke { request, record } => on_publish(&mut self.control(), from, request, record),
+            Message::Declared { request } => on_published(&mut self.control(), request, from),
 
             // Operators' questions.
             Message::ListBuckets { request, after } => {
@@ -273,14 +282,9 @@ impl Node {
                 },
                 Completion::Logged { group, id, number } => data.requests.groups.on_durable(group, id, number),
                 Completion::Counted { peer } => data.closing.send_counted(cx, &data.requests, peer),
-                Completion::Declare(id) => on_declared(&mut self.control(), id, me),
+                Completion::Declare(id) => on_published(&mut self.control(), id, me),
                 Completion::PeerDeclare { peer, request } => self.outbox.send(peer, Message::Declared { request }),
-                Completion::Topology { epoch, fingerprint } => {
-                    on_topology_durable(&mut self.control(), DurableTopology { epoch, fingerprint })
-                }
-                Completion::Voted { number } => {
-                    self.with_control(|plane, control| plane.ring_changes.on_voted(control, number))
-                }
+                Completion::Metadata => self.log.on_durable(),
                 Completion::Vote => {
                     self.membership_event(|membership, now, actions| membership.on_vote_stored(now, actions))
                 }

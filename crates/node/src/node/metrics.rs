@@ -304,7 +304,7 @@ fn gauges(node: &Node) -> Gauges {
         suspect: count(Liveness::Suspect),
         down: count(Liveness::Down),
         quiet: usage.quiet_peers as u64,
-        forked: node.cluster.count_forked_peers() as u64,
+        forked: node.cluster.warnings_of_strangers().count() as u64,
     }
 }
 

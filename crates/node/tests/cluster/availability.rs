@@ -180,7 +180,7 @@ fn try_all(world: &mut World, node: NodeId, keys: &[[String; 2]], mode: Option<M
 
 fn check(case: &Case) -> Result<(), TestCaseError> {
     let mut world = cluster(case.has_machines);
-    let declared = world.ask(id("n1"), Request::DeclareBucket(bucket(), case.spec.clone()));
+    let declared = world.ask(id("n1"), crate::testbed::declaring(bucket(), case.spec.clone()));
     prop_assume!(declared.is_ok());
     world.advance(5 * SECOND);
     let keys = keys(&mut world);
@@ -251,7 +251,7 @@ proptest! {
 }
 
 fn declare(world: &mut World, name: &str, spec: BucketSpec) {
-    let request = Request::DeclareBucket(Bucket::parse(name).unwrap(), spec);
+    let request = crate::testbed::declaring(Bucket::parse(name).unwrap(), spec);
     world.ask(id("n1"), request).unwrap();
 }
 

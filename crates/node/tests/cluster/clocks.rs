@@ -1,7 +1,7 @@
 //! Wrong wall clocks do not lose or hide writes.
 
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{BucketSpec, Failure, Level, Options, Outcome, Request};
+use annulus_coordinator::{BucketSpec, Failure, Level, Options, Outcome};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::testbed::{SECOND, World, YEAR_MILLIS, id, sloppy};
@@ -13,7 +13,7 @@ fn last_write_wins(nodes: usize) -> World {
         ..BucketSpec::default()
     };
     let bucket = Bucket::parse("b").unwrap();
-    world.ask(id("n1"), Request::DeclareBucket(bucket, spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket, spec)).unwrap();
     world.advance(2 * SECOND);
     world
 }
@@ -103,7 +103,7 @@ fn a_value_from_the_far_future_is_replaced_by_later_writes() {
         if conflicts == ConflictPolicy::Siblings {
             let bucket = Bucket::parse("b").unwrap();
             world
-                .ask(id("n1"), Request::DeclareBucket(bucket, BucketSpec::default()))
+                .ask(id("n1"), crate::testbed::declaring(bucket, BucketSpec::default()))
                 .unwrap();
             world.advance(2 * SECOND);
         }

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use annulus_causality::ConflictPolicy;
+use annulus_coordinator::Level;
 use annulus_coordinator::{Answer, BucketConfig, BucketSpec, Failure, Options, Outcome, Request};
-use annulus_protocol::{BucketRecord, Message};
+use annulus_metadata::Update;
+use annulus_protocol::BucketRecord;
 use annulus_ring::Bucket;
 
+use crate::testbed::DECISIONS;
 use crate::testbed::{SECOND, World, bucket, id, put, sloppy, strict, values};
 
 fn lww() -> BucketSpec {
@@ -27,7 +30,7 @@ fn counters() -> BucketSpec {
 fn a_declaration_reaches_all_nodes_and_survives_restarts() {
     let mut world = World::formed(3);
     world.kill(id("n3"));
-    assert!(world.ask(id("n1"), Request::DeclareBucket(bucket(), lww())).is_ok());
+    assert!(world.ask(id("n1"), crate::testbed::declaring(bucket(), lww())).is_ok());
     assert!(
         matches!(world.ask(id("n2"), Request::GetBucket(bucket())), Ok(Answer::Bucket(view)) if view.config.conflicts == ConflictPolicy::LastWriteWins)
     );
@@ -48,7 +51,7 @@ fn only_an_empty_bucket_changes_its_type_or_is_deleted() {
     let mut world = World::formed(3);
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     assert!(matches!(
-        world.ask(id("n2"), Request::DeclareBucket(bucket(), counters())),
+        world.ask(id("n2"), crate::testbed::declaring(bucket(), counters())),
         Err(Failure::BucketHoldsKeys { .. })
     ));
     let n = BucketSpec {
@@ -59,13 +62,13 @@ fn only_an_empty_bucket_changes_its_type_or_is_deleted() {
         max_siblings: Some(5),
         ..BucketSpec::default()
     };
-    assert!(world.ask(id("n2"), Request::DeclareBucket(bucket(), same)).is_ok());
+    assert!(world.ask(id("n2"), crate::testbed::declaring(bucket(), same)).is_ok());
     assert!(matches!(
         world.ask(id("n3"), Request::DropBucket(bucket())),
         Err(Failure::BucketHoldsKeys { .. })
     ));
     world.delete(id("n1"), "k", Options::default()).unwrap();
-    assert!(world.ask(id("n2"), Request::DeclareBucket(bucket(), n)).is_ok());
+    assert!(world.ask(id("n2"), crate::testbed::declaring(bucket(), n)).is_ok());
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     assert_eq!(world.get(id("n3"), "k", Options::default()).unwrap().n, 2);
     world.delete(id("n1"), "k", Options::default()).unwrap();
@@ -93,11 +96,11 @@ fn a_node_that_missed_the_keys_cannot_declare_their_bucket_empty() {
     world.start(id("n3"));
     world.advance(Duration::from_secs(3));
     for spec in [one_copy(), counters()] {
-        let refused = world.ask(id("n3"), Request::DeclareBucket(bucket(), spec));
+        let refused = world.ask(id("n3"), crate::testbed::declaring(bucket(), spec));
         assert!(
             matches!(
                 refused,
-                Err(Failure::QuorumUnreachable {
+                Err(Failure::NoLeader {
                     outcome: Outcome::None,
                     ..
                 })
@@ -114,28 +117,44 @@ fn a_node_that_missed_the_keys_cannot_declare_their_bucket_empty() {
 
 /// The node that is away may have the only copy of a write with `w=1`.
 #[test]
-fn a_bucket_counts_as_empty_only_if_all_owners_say_so() {
+fn a_bucket_with_a_low_w_counts_as_empty_only_if_all_owners_say_so() {
     let mut world = World::formed(3);
+    let low = BucketSpec {
+        w: Some(Level::One),
+        ..BucketSpec::default()
+    };
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), low)).unwrap();
     world.kill(id("n3"));
-    let moved = world.ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()));
+    let refused = world.ask(id("n1"), Request::DropBucket(bucket()));
+    assert!(matches!(refused, Err(Failure::QuorumUnreachable { .. })), "{refused:?}");
+    let moved = world.ask(id("n1"), crate::testbed::declaring(bucket(), one_copy()));
     assert!(
         matches!(&moved, Ok(Answer::Bucket(view)) if view.change.is_some()),
         "{moved:?}"
     );
-    // For another type, a majority is enough.
-    let other = Bucket::parse("other").unwrap();
-    assert!(
-        world
-            .ask(id("n1"), Request::DeclareBucket(other.clone(), counters()))
-            .is_ok()
-    );
-    world.start(id("n3"));
-    world.advance(Duration::from_secs(5));
-    let at_once = world.ask(id("n1"), Request::DeclareBucket(other, one_copy()));
+}
+
+#[test]
+fn a_majority_of_the_owners_can_say_that_a_bucket_is_empty() {
+    let mut world = World::formed(5);
+    world.kill(id("n5"));
+    let at_once = world.ask(id("n1"), crate::testbed::declaring(bucket(), one_copy()));
     assert!(
         matches!(&at_once, Ok(Answer::Bucket(view)) if view.change.is_none() && view.n == 1),
         "{at_once:?}"
     );
+    let refused = world.ask(id("n1"), Request::DropBucket(bucket()));
+    assert!(
+        matches!(
+            refused,
+            Err(Failure::QuorumUnreachable {
+                outcome: Outcome::None,
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
+    assert!(world.ask(id("n1"), Request::GetBucket(bucket())).is_ok());
 }
 
 #[test]
@@ -153,7 +172,7 @@ fn a_bucket_can_be_declared_right_after_a_restart() {
     assert!(!world.ready(id("n1")), "it must still catch up");
     assert!(
         world
-            .ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()))
+            .ask(id("n1"), crate::testbed::declaring(bucket(), one_copy()))
             .is_ok()
     );
 }
@@ -161,7 +180,7 @@ fn a_bucket_can_be_declared_right_after_a_restart() {
 #[test]
 fn a_last_write_wins_bucket_keeps_one_value() {
     let mut world = World::formed(3);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), lww())).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), lww())).unwrap();
     let first = world.put(id("n1"), "k", "1", None, Options::default()).unwrap();
     world
         .put(id("n2"), "k", "2", Some(&first.token), Options::default())
@@ -181,7 +200,7 @@ fn values_expire_after_the_ttl_of_their_bucket() {
         ttl: Some(Duration::from_secs(5)),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), ttl)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), ttl)).unwrap();
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     assert_eq!(world.list(id("n2"), "", 10).unwrap().keys.len(), 1);
     world.advance(Duration::from_secs(6));
@@ -202,7 +221,7 @@ fn a_write_beyond_the_sibling_limit_is_refused() {
         max_siblings: Some(3),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
     let empty = world.get(id("n1"), "k", Options::default()).unwrap().token;
     for value in ["1", "2", "3"] {
         world
@@ -259,7 +278,7 @@ fn invalid_declarations_are_refused_with_the_parameter() {
             "ttl",
         ),
     ] {
-        let reply = world.ask(id("n1"), Request::DeclareBucket(bucket(), spec));
+        let reply = world.ask(id("n1"), crate::testbed::declaring(bucket(), spec));
         assert!(
             matches!(&reply, Err(Failure::Invalid { parameter, .. }) if *parameter == name),
             "{reply:?}"
@@ -267,8 +286,8 @@ fn invalid_declarations_are_refused_with_the_parameter() {
     }
 }
 
-/// A peer's message with records of the buckets `name0`, `name1`, and so on. They are dropped if there is no `config`.
-fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Message {
+/// Records of the buckets `name0`, `name1`, and so on. They are dropped if there is no `config`.
+fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Vec<Update> {
     let record = |number| BucketRecord {
         bucket: Bucket::parse(&format!("{name}{number}")).unwrap(),
         version: 1,
@@ -279,11 +298,11 @@ fn records(name: &str, count: usize, config: Option<&BucketConfig>) -> Message {
         authored: None,
         lacks_keys: false,
     };
-    Message::Buckets((0..count).map(record).collect())
+    (0..count).map(record).map(Update::Bucket).collect()
 }
 
 fn declare(world: &mut World, node: &str, bucket: &str) -> Result<BucketConfig, Failure> {
-    let request = Request::DeclareBucket(Bucket::parse(bucket).unwrap(), BucketSpec::default());
+    let request = crate::testbed::declaring(Bucket::parse(bucket).unwrap(), BucketSpec::default());
     match world.ask(id(node), request)? {
         Answer::Bucket(view) => Ok(view.config),
         other => panic!("{other:?}"),
@@ -293,10 +312,10 @@ fn declare(world: &mut World, node: &str, bucket: &str) -> Result<BucketConfig, 
 #[test]
 fn dropped_buckets_do_not_count_towards_the_limit() {
     let mut world = World::formed(3);
-    world.inject(id("n2"), id("n1"), records("dropped", 4096, None));
+    world.decide(records("dropped", 4096, None));
     let config = declare(&mut world, "n1", "new").unwrap();
     assert!(declare(&mut world, "n1", "dropped7").is_ok());
-    world.inject(id("n2"), id("n1"), records("live", 4094, Some(&config)));
+    world.decide(records("live", 4094, Some(&config)));
     let refused = declare(&mut world, "n1", "one-too-many");
     assert!(
         matches!(&refused, Err(Failure::LimitReached { detail }) if detail.contains("4096 buckets are declared")),
@@ -314,7 +333,7 @@ fn dropped_buckets_do_not_count_towards_the_limit() {
 #[test]
 fn the_number_of_dropped_buckets_is_limited() {
     let mut world = World::formed(3);
-    world.inject(id("n2"), id("n1"), records("dropped", 65_536, None));
+    world.decide(records("dropped", 65_536, None));
     let refused = declare(&mut world, "n1", "new");
     assert!(
         matches!(&refused, Err(Failure::LimitReached { detail }) if detail.contains("dropped ones included")),
@@ -324,22 +343,6 @@ fn the_number_of_dropped_buckets_is_limited() {
         declare(&mut world, "n1", "dropped7").is_ok(),
         "a known name can be declared again"
     );
-}
-
-/// Nodes that are cut off from each other may each declare buckets up to the limit.
-#[test]
-fn nodes_agree_on_more_declarations_than_the_limit() {
-    let mut world = World::formed(3);
-    let config = declare(&mut world, "n1", "first").unwrap();
-    world.inject(id("n2"), id("n1"), records("a", 3000, Some(&config)));
-    world.inject(id("n1"), id("n2"), records("b", 3000, Some(&config)));
-    world.advance(Duration::from_secs(3));
-    for node in ["n1", "n2", "n3"] {
-        let Ok(Answer::Buckets(buckets)) = world.ask(id(node), Request::ListBuckets) else {
-            panic!("no list of buckets");
-        };
-        assert_eq!(buckets.buckets.len(), 6001, "{node}");
-    }
 }
 
 /// Nodes send all siblings of a key in one frame, and frames have a limit.
@@ -366,7 +369,7 @@ fn a_token_is_refused_after_n_has_changed() {
     let old = world.put(id("n1"), "k", "old", None, Options::default()).unwrap().token;
     world.delete(id("n1"), "k", Options::default()).unwrap();
     world
-        .ask(id("n1"), Request::DeclareBucket(bucket(), one_copy()))
+        .ask(id("n1"), crate::testbed::declaring(bucket(), one_copy()))
         .unwrap();
     world.put(id("n1"), "k", "new", None, Options::default()).unwrap();
     let refused = world.put(id("n1"), "k", "newer", Some(&old), Options::default());
@@ -390,13 +393,15 @@ fn a_coordinator_corrects_a_node_that_missed_a_declaration() {
     let mut world = World::formed(4);
     let (owners, others) = world.preference("k");
     let behind = others[0];
-    world.watch.deaf = vec![(behind, "Declare"), (behind, "Buckets")];
+    world.depose(behind);
+    world.watch.deaf = vec![(behind, DECISIONS)];
     world
-        .ask(owners[0], Request::DeclareBucket(bucket(), five_seconds()))
+        .ask(owners[0], crate::testbed::declaring(bucket(), five_seconds()))
         .unwrap();
     assert!(world.ask(behind, Request::GetBucket(bucket())).is_err());
-    world.watch.deaf.clear();
+    world.stop_telling(behind);
     world.put(behind, "k", "v", None, Options::default()).unwrap();
+    world.watch.lose.clear();
     world.advance(Duration::from_secs(6));
     let found = world.get(owners[0], "k", Options::default()).unwrap();
     assert!(found.versions.is_empty(), "the value has expired");
@@ -407,9 +412,9 @@ fn a_node_with_an_empty_disk_waits_for_the_declarations() {
     let mut world = World::formed(4);
     let (owners, others) = world.preference("k");
     world
-        .ask(owners[0], Request::DeclareBucket(bucket(), five_seconds()))
+        .ask(owners[0], crate::testbed::declaring(bucket(), five_seconds()))
         .unwrap();
-    world.watch.deaf = vec![(others[0], "Buckets")];
+    world.watch.deaf = vec![(others[0], DECISIONS)];
     world.replace(others[0], |_| {});
     world.advance(Duration::from_secs(5));
     let refused = world.put(others[0], "k", "v", None, Options::default());
@@ -424,11 +429,12 @@ fn a_node_with_an_empty_disk_waits_for_the_declarations() {
 #[test]
 fn no_write_is_lost_from_view_while_its_bucket_is_declared() {
     let (mut refused, mut stored) = (0, 0);
-    for steps in 0..80 {
+    for steps in (0..120).step_by(2) {
         for writer in ["n1", "n2", "n3"] {
             let mut world = World::formed(3);
+            world.advance(SECOND);
             world.is_stepwise = true;
-            let declaration = world.send(id("n1"), Request::DeclareBucket(bucket(), one_copy()));
+            let declaration = world.send(id("n1"), crate::testbed::declaring(bucket(), one_copy()));
             for _ in 0..steps {
                 if !world.deliver(None) {
                     world.nodes().into_iter().for_each(|node| {
@@ -471,7 +477,7 @@ fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
         n: Some(2),
         ..BucketSpec::default()
     };
-    let moved = world.ask(owners[0], Request::DeclareBucket(bucket(), spec));
+    let moved = world.ask(owners[0], crate::testbed::declaring(bucket(), spec));
     assert!(
         matches!(&moved, Ok(Answer::Bucket(view)) if view.change.is_some()),
         "{moved:?}"
@@ -479,35 +485,4 @@ fn a_bucket_whose_only_key_is_a_hint_keeps_its_placement() {
     world.watch.lose.clear();
     world.advance(30 * SECOND);
     assert_eq!(values(&world.get(owners[0], "k", strict()).unwrap()), ["v"]);
-}
-
-/// The deletion keeps the placement that its node knows, and has the later version.
-#[test]
-fn a_deletion_does_not_undo_a_concurrent_change_of_n() {
-    let (mut world, declarer, deleter) = (World::formed(3), id("n1"), id("n2"));
-    world.ask(declarer, Request::DeclareBucket(bucket(), lww())).unwrap();
-    world.watch.deaf = vec![(deleter, "Declare"), (deleter, "Buckets")];
-    world.send(declarer, Request::DeclareBucket(bucket(), one_copy()));
-    world.advance(SECOND / 10);
-    let deleted = world.ask(deleter, Request::DropBucket(bucket()));
-    assert!(matches!(deleted, Err(Failure::NotReady { .. })), "{deleted:?}");
-}
-
-#[test]
-fn a_refused_declaration_stays_refused_after_restarts() {
-    let (mut world, [declarer, away, slow]) = (World::formed(3), ["n1", "n2", "n3"].map(id));
-    world.watch.deaf = vec![(declarer, "Declared")];
-    let declaration = world.send(declarer, Request::DeclareBucket(bucket(), one_copy()));
-    world.advance(SECOND / 10);
-    world.kill(slow);
-    world.watch.deaf.clear();
-    world.advance(10 * SECOND);
-    world.reply(declaration).unwrap().unwrap_err();
-    world.put(declarer, "k", "v", None, sloppy()).unwrap();
-    world.kill(away);
-    world.kill(declarer);
-    world.start(declarer);
-    world.start(slow);
-    world.advance(15 * SECOND);
-    world.put(slow, "k", "w", None, sloppy()).unwrap();
 }

@@ -1,7 +1,7 @@
 //! Requests without options: reads see acknowledged writes, writes replace them, and a condition has at most one winner.
 
 use annulus_causality::{Change, ConflictPolicy, Element, Field};
-use annulus_coordinator::{BucketSpec, Condition, Failure, Level, Operation, Options, Outcome, Reply, Request};
+use annulus_coordinator::{BucketSpec, Condition, Failure, Level, Operation, Options, Outcome, Reply};
 use annulus_ring::NodeId;
 
 use crate::testbed::{SECOND, World, address, bucket, on_key, put, sloppy, values, write};
@@ -170,7 +170,7 @@ fn an_operation_replaces_what_its_coordinator_has_missed() {
             conflicts: Some(conflicts),
             ..BucketSpec::default()
         };
-        world.ask(owners[0], Request::DeclareBucket(bucket(), spec)).unwrap();
+        world.ask(owners[0], crate::testbed::declaring(bucket(), spec)).unwrap();
         let change = |world: &mut World, node, change| {
             let operation = Operation::Change { change, token: None };
             world

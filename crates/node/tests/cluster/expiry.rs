@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use annulus_causality::{Change, ConflictPolicy};
-use annulus_coordinator::{BucketSpec, Level, Operation, Options, Request};
+use annulus_coordinator::{BucketSpec, Level, Operation, Options};
 use annulus_ring::{Bucket, NodeId};
 use annulus_storage::engine::{Engine, Space};
 
@@ -19,7 +19,7 @@ fn with_ttl(nodes: usize, ttl: Duration, conflicts: ConflictPolicy) -> World {
         ..BucketSpec::default()
     };
     let bucket = Bucket::parse("b").unwrap();
-    world.ask(id("n1"), Request::DeclareBucket(bucket, spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket, spec)).unwrap();
     world.advance(Duration::from_secs(2));
     world
 }
@@ -70,7 +70,7 @@ fn a_change_of_conflicts_does_not_change_what_has_expired() {
             conflicts: Some(conflicts),
             ..BucketSpec::default()
         };
-        let request = Request::DeclareBucket(Bucket::parse("b").unwrap(), spec);
+        let request = crate::testbed::declaring(Bucket::parse("b").unwrap(), spec);
         world.ask(id("n1"), request).unwrap();
     };
     for (first, second, expected) in [
@@ -106,7 +106,7 @@ fn a_node_that_has_missed_a_change_of_conflicts_knows_when_it_was() {
             conflicts: Some(ConflictPolicy::Siblings),
             ..BucketSpec::default()
         };
-        let request = Request::DeclareBucket(Bucket::parse("b").unwrap(), spec);
+        let request = crate::testbed::declaring(Bucket::parse("b").unwrap(), spec);
         world.ask(owners[1], request).unwrap();
     };
     world.kill(owners[0]);
@@ -356,7 +356,7 @@ fn a_declaration_after_a_jump_ends_no_value() {
         ..BucketSpec::default()
     };
     world
-        .ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+        .ask(id("n1"), crate::testbed::declaring(Bucket::parse("b").unwrap(), spec))
         .unwrap();
     world.advance(2 * MINUTE);
     assert_eq!(values(&world.get(id("n1"), "k", Options::default()).unwrap()), ["v"]);

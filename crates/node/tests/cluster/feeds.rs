@@ -376,7 +376,7 @@ fn a_reader_learns_of_a_delete_before_the_number_of_copies_changed() {
         n: Some(2),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
     world.advance(20 * SECOND);
     match world.reply(waiting).unwrap() {
         Ok(Answer::Changes(page)) => reader.take(&page),
@@ -395,7 +395,7 @@ fn only_readers_of_siblings_begin_again_when_conflicts_change() {
             conflicts: Some(conflicts),
             ..BucketSpec::default()
         };
-        world.ask(id("n2"), Request::DeclareBucket(bucket(), spec)).unwrap();
+        world.ask(id("n2"), crate::testbed::declaring(bucket(), spec)).unwrap();
     };
     let first = world
         .put(id("n1"), "k", "first", None, Options::default())

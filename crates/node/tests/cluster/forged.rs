@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus_causality::put_varint;
 use annulus_coordinator::{BucketSpec, ChangesRequest, ListRequest, Operation, Options, Part, Request, Since, Values};
 use annulus_membership::{Contact, HelloError};
-use annulus_node::{Effect, Input};
+use annulus_node::Effect;
 use annulus_protocol::{BucketRecord, Message};
 use annulus_ring::{Bucket, NodeId};
 use rand::rngs::StdRng;
@@ -93,7 +93,7 @@ fn story(seed: u64) {
             let other = match number % 4 {
                 0 => Request::List(list),
                 1 => Request::Changes(changes),
-                2 => Request::DeclareBucket(Bucket::parse("other").unwrap(), BucketSpec::default()),
+                2 => crate::testbed::declaring(Bucket::parse("other").unwrap(), BucketSpec::default()),
                 _ => accounts::put_request("a", number as u8, 1),
             };
             for request in [
@@ -148,8 +148,9 @@ fn a_hello_cannot_use_up_the_incarnations_of_a_node() {
 #[test]
 fn after_the_highest_version_that_nodes_accept_there_is_a_next_one() {
     let mut world = testbed::World::formed(3);
+    // It rises with the time, and each attempt takes less than two seconds.
     let ceiling = (1 << 62) + (world.time(id("n1")).wall_millis << 16);
-    for (version, is_accepted) in [(u64::MAX, false), (ceiling + 1, false), (ceiling, true)] {
+    for (version, is_accepted) in [(ceiling + (2000 << 16), false), (u64::MAX, false), (ceiling, true)] {
         let record = BucketRecord {
             bucket: bucket(),
             version,
@@ -160,22 +161,11 @@ fn after_the_highest_version_that_nodes_accept_there_is_a_next_one() {
             authored: None,
             lacks_keys: false,
         };
-        let (from, message) = (id("n3"), Message::Buckets(vec![record]));
-        world.watch.sent.clear();
-        world.input(id("n1"), Input::Message { from, message });
-        if is_accepted {
-            world.advance(SECOND);
-            assert!(world.watch.sent.contains_key("Buckets"), "n1 passes it on");
-        }
+        world.decide(vec![annulus_metadata::Update::Bucket(record)]);
+        let known = world.node(id("n2")).metadata().buckets().get(&bucket());
+        assert_eq!(known.is_some(), is_accepted);
     }
-    assert!(
-        world
-            .watch
-            .log
-            .iter()
-            .any(|line| line.contains("no node can have reached"))
-    );
-    let declare = Request::DeclareBucket(bucket(), BucketSpec::default());
+    let declare = crate::testbed::declaring(bucket(), BucketSpec::default());
     world.ask(id("n2"), declare).unwrap();
     world.ask(id("n1"), Request::GetBucket(bucket())).unwrap();
 }

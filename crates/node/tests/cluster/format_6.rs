@@ -1,22 +1,41 @@
 //! A node converts the catalog of data format 6, and passes on all that was in it.
 
 use annulus_causality::{ConflictPolicy, Era};
+use annulus_coordinator::{BucketSpec, Options};
 use annulus_coordinator::{Covers, Link, LinkName, LinkRole, SourceCredentials};
 use annulus_protocol::{BucketRecord, LinkRecord};
 use annulus_ring::{Bucket, NodeId};
 use annulus_storage::Replica;
 use annulus_storage::engine::memory::MemoryEngine;
+use annulus_storage::engine::{Batch, Engine as _, Space};
+use bytes::Bytes;
 
+use crate::ring_changes::{add, await_state, begin, join, read_all, write_all};
 use crate::testbed::{SECOND, World, id};
+use crate::testbed::{bucket, declaring};
 
 fn disk(world: &mut World, node: &str) -> Replica<MemoryEngine> {
     Replica::open(world.engine(id(node)), world.settings(id(node)).partitions).unwrap()
 }
 
+/// Stops all nodes, and removes the records that format 6 did not have.
+fn stop_in_format_6(world: &mut World) {
+    for node in world.nodes() {
+        world.kill(node);
+        let mut batch = Batch::new();
+        for name in ["named/ledger", "named/log"] {
+            batch.delete(Space::Meta, Bytes::from_static(name.as_bytes()));
+        }
+        world.engine(node).apply(batch).unwrap();
+        world.settings(node).is_original = true;
+    }
+}
+
 /// Starts n1 with these records, and stops all nodes once they have had time to agree.
 fn started_with(records: &[(&str, Vec<u8>)]) -> World {
     let mut world = World::formed(3);
-    world.kill(id("n1"));
+    stop_in_format_6(&mut world);
+    ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
     let mut replica = disk(&mut world, "n1");
     records.iter().for_each(|(name, bytes)| replica.put_meta(name, bytes));
     replica.commit().unwrap();
@@ -103,4 +122,66 @@ fn the_better_of_two_records_of_a_link_wins_in_either_order() {
             assert_eq!(stored(&mut world, "n1", "links-11"), b"");
         }
     }
+}
+
+#[test]
+fn a_change_of_the_ring_goes_on_after_the_upgrade() {
+    for millis in (0..3000).step_by(300) {
+        let mut world = World::formed(3);
+        write_all(&mut world, id("n1"), "v");
+        join(&mut world, &["n4"]);
+        world.sync_time = SECOND / 10;
+        begin(&mut world, &add(&["n4"])).unwrap();
+        world.advance(millis * SECOND / 1000);
+        stop_in_format_6(&mut world);
+        world.nodes().into_iter().for_each(|node| world.start(node));
+        world.advance(5 * SECOND);
+        await_state(&mut world, "settled");
+        read_all(&mut world, "v");
+    }
+}
+
+#[test]
+fn keys_are_served_but_nothing_is_declared_until_all_nodes_have_run_together() {
+    let mut world = World::formed(3);
+    write_all(&mut world, id("n1"), "v");
+    stop_in_format_6(&mut world);
+    ["n1", "n2"].into_iter().for_each(|name| world.start(id(name)));
+    world.advance(20 * SECOND);
+    read_all(&mut world, "v");
+    let declare = || declaring(bucket(), BucketSpec::default());
+    let refusal = world.ask(id("n1"), declare()).unwrap_err().to_string();
+    assert!(
+        refusal.contains("all nodes must have run together once; start n3"),
+        "{refusal}"
+    );
+    world.start(id("n3"));
+    world.advance(2 * SECOND);
+    world.ask(id("n1"), declare()).unwrap();
+}
+
+/// n3 was deleting the bucket, and only it may know the outcome.
+#[test]
+fn a_bucket_whose_declaration_was_interrupted_serves_once_all_nodes_are_back() {
+    let mut world = World::formed(3);
+    stop_in_format_6(&mut world);
+    for node in ["n1", "n2"] {
+        let mut replica = disk(&mut world, node);
+        replica.put_meta("holds", b"\x01b\x03\x09\x09\x07");
+        replica.commit().unwrap();
+        drop(replica);
+        world.start(id(node));
+    }
+    world.advance(20 * SECOND);
+    let refusal = world
+        .put(id("n1"), "k", "v", None, Options::default())
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refusal.contains("was interrupted") && refusal.contains("start n3"),
+        "{refusal}"
+    );
+    world.start(id("n3"));
+    world.advance(5 * SECOND);
+    world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
 }

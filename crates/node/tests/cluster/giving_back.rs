@@ -4,6 +4,7 @@ use annulus_api as api;
 use annulus_coordinator::{Answer, Failure, Request};
 
 use crate::ring_changes::{KEYS, add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
+use crate::testbed::DECISIONS;
 use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
 
 /// Each key has one copy. `n4` has copied all keys of `n1`, and the change waits for `n5`, which is down.
@@ -121,7 +122,9 @@ fn an_old_owner_that_has_restarted_need_not_meet_the_new_ones_twice() {
 fn the_last_copies_go_to_the_other_nodes_if_the_old_owner_is_lost() {
     for is_cancelled_first in [false, true] {
         let mut world = copied_from_n1();
-        world.start(id("n5"));
+        if is_cancelled_first {
+            world.start(id("n5"));
+        }
         world.kill(id("n1"));
         world.watch.lose.push("CaughtUp");
         world.advance(20 * SECOND);
@@ -132,6 +135,7 @@ fn the_last_copies_go_to_the_other_nodes_if_the_old_owner_is_lost() {
         if !is_cancelled_first {
             let refusal = cancel(&mut world).unwrap_err().to_string();
             assert!(refusal.contains("the only copies of writes for n1"), "{refusal}");
+            world.start(id("n5"));
         }
         world.watch.lose.clear();
         await_state(&mut world, "settled");
@@ -261,10 +265,14 @@ fn old_owners_that_have_lost_their_disks_take_no_closed_write_for_deleted() {
         // So `n2` gets the keys only after the stage has ended.
         world.watch.deaf = vec![(id("n2"), "CaughtUp")];
         world.start(id("n4"));
-        if is_cancelled {
-            cancel(&mut world).unwrap();
-        }
         world.start(id("n5"));
+        if is_cancelled {
+            // Most voters have lost their disks, so all members must first begin a new generation.
+            world.watch.lose = vec!["CaughtUp"];
+            world.advance(3 * SECOND);
+            cancel(&mut world).unwrap();
+            world.watch.lose.clear();
+        }
         world.advance(30 * SECOND);
         world.watch.deaf.clear();
         world.advance(2 * MINUTE);
@@ -284,7 +292,7 @@ fn old_owners_that_have_lost_their_disks_take_no_closed_write_for_deleted() {
 fn the_last_copies_return_to_an_old_owner_that_has_lost_the_change_with_its_disk() {
     let mut world = World::with(3, |settings| settings.replicas = 1);
     write_all(&mut world, id("n1"), "v");
-    world.watch.deaf = vec![(id("n3"), "Topology")];
+    world.watch.deaf = vec![(id("n3"), DECISIONS)];
     copy_to_n4(&mut world);
     ["n1", "n2", "n4"].into_iter().for_each(|node| world.kill(id(node)));
     world.wipe(id("n1"));

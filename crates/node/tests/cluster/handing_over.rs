@@ -3,6 +3,7 @@
 use annulus_ring::Stage;
 
 use crate::ring_changes::{await_state, begin, latest, remove};
+use crate::testbed::DECISIONS;
 use crate::testbed::{SECOND, World, address, id, strict, values};
 
 fn stage(world: &World, node: &str) -> Option<Stage> {
@@ -13,6 +14,7 @@ fn stage(world: &World, node: &str) -> Option<Stage> {
 fn stranded_write(replicas: u8) -> (World, String) {
     let mut world = World::with(4, |settings| settings.replicas = replicas);
     world.advance(5 * SECOND);
+    world.depose(id("n2"));
     begin(&mut world, &remove(&["n4"])).unwrap();
     while stage(&world, "n2") != Some(Stage::Copying) {
         if !world.deliver(None) {
@@ -20,7 +22,7 @@ fn stranded_write(replicas: u8) -> (World, String) {
         }
     }
     // This holds the others in the next stage, after they have done its work.
-    world.watch.deaf = vec![(id("n2"), "Topology"), (id("n2"), "Ballot")];
+    world.watch.deaf = vec![(id("n2"), DECISIONS)];
     world.advance(10 * SECOND);
     assert_eq!(stage(&world, "n4"), Some(Stage::WritingBoth));
     let topology = world.node(id("n4")).topology().unwrap();

@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use annulus_coordinator::{Level, Mode, Options};
-use annulus_protocol::Message;
 use annulus_ring::{Capacity, Member, Moves, NodeId, NodeName, Partitions, Topology, plan};
 use annulus_storage::engine::{Batch, Engine, Space};
 use bytes::Bytes;
@@ -110,13 +109,8 @@ fn a_hint_for_a_former_owner_goes_to_the_current_owners() {
     let next = plan(Some(&ring), others.collect(), partitions, 3).unwrap();
     let begun = Topology::first(ring).begin(next, BTreeSet::new(), Moves::default());
     let settled = (0..3).fold(begun.unwrap(), |topology, _| topology.advance().unwrap());
-    let mut bytes = Vec::new();
-    settled.encode(&mut bytes);
-    for node in [owners[1], owners[2], keeper] {
-        world.inject(owners[1], node, Message::Topology(bytes.clone().into()));
-    }
+    world.decide(vec![annulus_metadata::Update::Ring(settled.into())]);
     world.start(owners[0]);
-    world.inject(owners[1], owners[0], Message::Topology(bytes.into()));
     world.advance(Duration::from_secs(5));
     assert!(
         world.preference("k").0.contains(&keeper),

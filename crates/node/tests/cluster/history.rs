@@ -66,7 +66,9 @@ fn failures_elections_and_changes_become_events() {
         consistency: Some(Consistency::Strong),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), strong)).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), strong))
+        .unwrap();
     run(&mut world, 15);
     let mut known = events(&mut world).len();
     let mut news = |world: &mut World| {

@@ -7,6 +7,7 @@ use annulus_coordinator::{BucketSpec, Failure, Level, Mode, Options, Request};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
 use annulus_ring::{NodeId, Partitions, Placement};
 
+use crate::testbed::DECISIONS;
 use crate::testbed::{SECOND, World, bucket, id, keys_beside, put, values, within};
 
 const MS: Duration = Duration::from_millis(1);
@@ -17,13 +18,15 @@ fn a_write_is_refused_if_its_dot_belongs_to_another_partition() {
     let mut world = World::formed(5);
     let (owners, others) = world.preference("k");
     let (first, origin) = (owners[0], others[0]);
+    world.depose(origin);
     // The forwarding node does not receive the declaration yet.
-    world.watch.deaf = vec![(origin, "Declare"), (origin, "Buckets")];
+    world.watch.deaf = vec![(origin, DECISIONS)];
     let spec = BucketSpec {
         n: Some(2),
         ..BucketSpec::default()
     };
-    let declaring = world.send(first, Request::DeclareBucket(bucket(), spec));
+    let declaring = world.send(first, crate::testbed::declaring(bucket(), spec));
+    world.advance(SECOND);
     let refused = world.put(origin, "k", "first", None, Options::default());
     assert!(matches!(refused, Err(Failure::NotReady { .. })), "{refused:?}");
     world.watch.deaf.clear();
@@ -146,7 +149,7 @@ fn last_write_wins(last_write_through_origin: bool) -> Vec<String> {
         conflicts: Some(ConflictPolicy::LastWriteWins),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
     let (owners, others) = world.preference("k");
     let (one, two, three, origin) = (owners[0], owners[1], owners[2], others[0]);
     world.ahead.insert(origin, -500);
@@ -273,19 +276,20 @@ fn a_write_begun_twice_has_one_expiry() {
     let mut world = World::formed(5);
     let (owners, others) = world.preference("k");
     let (one, two, three, origin) = (owners[0], owners[1], owners[2], others[0]);
-    world.watch.deaf = vec![(one, "Declare"), (one, "Buckets"), (two, "Write"), (three, "Write")];
+    world.depose(one);
+    world.watch.deaf = vec![(one, DECISIONS), (two, "Write"), (three, "Write")];
     let spec = BucketSpec {
         ttl: Some(SECOND),
         ..BucketSpec::default()
     };
-    let declaring = world.send(two, Request::DeclareBucket(bucket(), spec));
+    let declaring = world.send(two, crate::testbed::declaring(bucket(), spec));
     let strict = Options {
         mode: Some(Mode::Strict),
         ..Options::default()
     };
     let client = world.send(origin, put("b", "k", "v", None, strict));
     world.advance(200 * MS);
-    world.watch.deaf.truncate(2);
+    world.watch.deaf.truncate(1);
     world.advance(2 * SECOND);
     assert!(matches!(world.reply(client), Some(Ok(_))));
     world.watch.deaf.clear();

@@ -48,7 +48,7 @@ fn a_damaged_total_that_survives_as_a_hint_counts_once() {
         ..BucketSpec::default()
     };
     world
-        .ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+        .ask(id("n1"), crate::testbed::declaring(Bucket::parse("b").unwrap(), spec))
         .unwrap();
     let (owners, fallbacks) = world.preference("k");
     let us = owners[0];
@@ -203,7 +203,7 @@ fn lww_a_write_in_a_session_is_later_than_what_it_replaces() {
             ..BucketSpec::default()
         };
         world
-            .ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+            .ask(id("n1"), crate::testbed::declaring(Bucket::parse("b").unwrap(), spec))
             .unwrap();
         world.advance(2 * SECOND);
         let (owners, fallbacks) = world.preference("k");

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use annulus_causality::Keep;
+use annulus_coordinator::Reply;
 use annulus_coordinator::{
     Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, Outcome, Request, SourceCredentials,
 };
 
 use crate::regions::{HERE, THERE, two_regions};
 use crate::ring_changes::join;
-use crate::testbed::{SECOND, World, bucket, id};
+use crate::testbed::DECISIONS;
+use crate::testbed::{SECOND, World, id};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -33,10 +34,6 @@ fn verify() -> Request {
     ask(|name| LinkRequest::Order(name, LinkTask::Verify))
 }
 
-fn repair(keep: Keep) -> Request {
-    ask(|name| LinkRequest::Order(name, LinkTask::Repair(keep)))
-}
-
 fn standby() -> World {
     let mut world = World::formed(3);
     world
@@ -45,11 +42,18 @@ fn standby() -> World {
     world
 }
 
-/// `deaf` does not learn how `other` changes a link, not even from the third node.
-fn keep_apart(world: &mut World, deaf: &str, other: &str) {
-    world.cut(id(deaf), id(other));
-    world.watch.deaf.push((id(deaf), "Links"));
-    world.advance(Duration::from_millis(2345));
+/// A node misses the `first` requests, and then gets the `last` one. Returns the reply to that.
+fn ask_a_node_that_is_behind<const N: usize>(world: &mut World, first: [Request; N], last: Request) -> Reply {
+    let (leader, behind) = (world.leader(), world.follower());
+    world.watch.deaf.push((behind, DECISIONS));
+    first
+        .into_iter()
+        .for_each(|request| _ = world.ask(leader, request).unwrap());
+    let client = world.send(behind, last);
+    world.advance(SECOND / 2);
+    world.watch.deaf.clear();
+    world.advance(5 * SECOND);
+    world.reply(client).unwrap()
 }
 
 /// The nodes of `one` and `other` cannot reach each other, and know that.
@@ -115,14 +119,9 @@ fn a_removal_names_the_nodes_that_may_still_run_the_link() {
     assert_eq!(remove(&mut world), (false, String::new()));
     assert_eq!(remove(&mut world), (true, String::new()));
     world.ask(id(HERE[0]), add()).unwrap();
-    cut_off(&mut world, &HERE, &THERE);
-    assert_eq!(remove(&mut world), (false, THERE.join(" ")));
-    assert_eq!(remove(&mut world), (true, THERE.join(" ")));
-
-    let mut world = two_regions();
-    cut_off(&mut world, &HERE, &THERE);
-    world.ask(id(THERE[0]), add()).unwrap();
-    assert_eq!(remove(&mut world), (true, THERE.join(" ")));
+    cut_off(&mut world, &[&HERE[..], &THERE[2..]].concat(), &THERE[..2]);
+    assert_eq!(remove(&mut world), (false, THERE[..2].join(" ")));
+    assert_eq!(remove(&mut world), (true, THERE[..2].join(" ")));
 }
 
 #[test]
@@ -136,43 +135,32 @@ fn a_removal_without_a_record_does_not_name_running_nodes_outside_the_ring() {
 }
 
 #[test]
-fn a_removal_beats_a_later_order_whose_node_has_not_heard_of_it() {
+fn an_order_does_not_revive_a_removed_link() {
     let mut world = standby();
-    keep_apart(&mut world, "n3", "n1");
-    world.ask(id("n1"), ask(LinkRequest::Remove)).unwrap();
-    world.advance(SECOND);
-    world.ask(id("n3"), verify()).unwrap();
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
+    ask_a_node_that_is_behind(&mut world, [ask(LinkRequest::Remove)], verify()).unwrap_err();
     assert_eq!(views(&mut world), [None, None, None]);
     world.ask(id("n3"), put(Covers::Cluster, "http://a", None)).unwrap();
-    world.advance(5 * SECOND);
     assert!(views(&mut world).iter().all(Option::is_some));
 }
 
 #[test]
-fn a_link_that_was_added_again_beats_a_later_order_for_the_former_one() {
+fn an_order_keeps_the_addresses_that_its_node_had_missed() {
     let mut world = standby();
-    keep_apart(&mut world, "n3", "n1");
-    world.ask(id("n1"), ask(LinkRequest::Remove)).unwrap();
-    world.ask(id("n1"), put(Covers::Cluster, "http://b", None)).unwrap();
-    world.advance(SECOND);
-    world.ask(id("n3"), verify()).unwrap();
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://b"]; 3]);
+    let again = [ask(LinkRequest::Remove), put(Covers::Cluster, "http://b", Some(true))];
+    ask_a_node_that_is_behind(&mut world, again, verify()).unwrap();
+    let links = views(&mut world).map(Option::unwrap);
+    assert!(
+        links
+            .iter()
+            .all(|link| link.from == ["http://b"] && link.task == Some(LinkTask::Verify))
+    );
 }
 
 #[test]
 fn a_node_that_has_missed_a_new_standby_does_not_replace_it() {
     let mut world = World::formed(3);
-    keep_apart(&mut world, "n3", "n1");
-    world
-        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
-        .unwrap();
-    world.watch.deaf.clear();
-    world.ask(id("n3"), put(Covers::Cluster, "http://b", None)).unwrap();
-    world.advance(5 * SECOND);
+    let standby = put(Covers::Cluster, "http://a", Some(true));
+    ask_a_node_that_is_behind(&mut world, [standby], put(Covers::Cluster, "http://b", None)).unwrap();
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
 }
 
@@ -190,68 +178,11 @@ fn of_two_that_add_a_link_at_the_same_time_one_makes_it_a_standby() {
     }
 }
 
-/// The repair would drop all writes since the promotion.
-#[test]
-fn a_promotion_beats_a_later_repair_whose_node_has_not_heard_of_it() {
-    let mut world = standby();
-    keep_apart(&mut world, "n3", "n1");
-    world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
-    world.advance(SECOND);
-    for request in [put(Covers::Cluster, "http://a", Some(true)), repair(Keep::Source)] {
-        world.ask(id("n3"), request).unwrap();
-    }
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    let links = views(&mut world).map(Option::unwrap);
-    assert_eq!(links.map(|link| (link.is_standby, link.task)), [(false, None); 3]);
-}
-
-#[test]
-fn a_change_that_has_waited_for_a_silent_node_does_not_undo_a_later_one() {
-    let mut world = World::formed(5);
-    world
-        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
-        .unwrap();
-    world.watch.deaf.push((id("n2"), "DeclareLink"));
-    keep_apart(&mut world, "n3", "n1");
-    world.send(id("n3"), put(Covers::Cluster, "http://b", None));
-    world.advance(SECOND);
-    world.watch.deaf.retain(|(node, _)| *node != id("n2"));
-    world.ask(id("n1"), put(Covers::Cluster, "http://c", None)).unwrap();
-    world.advance(15 * SECOND);
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://c"]; 3]);
-}
-
-/// `link switch` would take the missing drain for a finished one.
-#[test]
-fn an_order_beats_earlier_addresses_that_its_node_has_not_heard_of() {
-    let mut world = standby();
-    keep_apart(&mut world, "n3", "n1");
-    world.ask(id("n1"), put(Covers::Cluster, "http://a", None)).unwrap();
-    world.advance(SECOND);
-    world.ask(id("n3"), verify()).unwrap();
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    assert_eq!(
-        views(&mut world).map(|view| view.unwrap().task),
-        [Some(LinkTask::Verify); 3]
-    );
-}
-
 #[test]
 fn an_order_whose_node_has_missed_the_end_of_a_drill_does_not_promote_the_standby_again() {
     let mut world = standby();
     world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
-    keep_apart(&mut world, "n3", "n1");
-    world
-        .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
-        .unwrap();
-    world.advance(SECOND);
-    world.ask(id("n3"), verify()).unwrap();
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
+    ask_a_node_that_is_behind(&mut world, [put(Covers::Cluster, "http://a", Some(true))], verify()).unwrap();
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [true; 3]);
 }
 
@@ -276,28 +207,6 @@ fn an_order_outlasts_new_addresses_at_the_same_time() {
     });
 }
 
-/// Records of the same millisecond have the same version.
-#[test]
-fn a_link_runs_as_the_record_that_has_won_says() {
-    let (bucket, source_bucket) = (bucket(), bucket());
-    for covers in [Covers::Cluster, Covers::Bucket { bucket, source_bucket }] {
-        let mut world = World::formed(3);
-        world.ask(id("n2"), put(covers.clone(), "http://a", None)).unwrap();
-        keep_apart(&mut world, "n1", "n3");
-        world.is_stepwise = true;
-        world.send(id("n1"), put(covers.clone(), "http://loses", None));
-        world.send(id("n3"), put(covers.clone(), "http://wins", None));
-        world.is_stepwise = false;
-        world.advance(3 * SECOND);
-        // n1 runs the link.
-        assert_eq!(world.watch.last_called[&id("n1")], "http://loses");
-        world.watch.deaf.clear();
-        world.advance(5 * SECOND);
-        assert_eq!(views(&mut world).map(|view| view.unwrap().from), [["http://wins"]; 3]);
-        assert_eq!(world.watch.last_called[&id("n1")], "http://wins", "{covers:?}");
-    }
-}
-
 #[test]
 fn a_node_that_has_missed_a_promotion_does_not_undo_it() {
     let mut world = standby();
@@ -305,50 +214,14 @@ fn a_node_that_has_missed_a_promotion_does_not_undo_it() {
     world.cut(id("n3"), id("n2"));
     world.ask(id("n1"), ask(LinkRequest::Promote)).unwrap();
     let refused = world.ask(id("n3"), verify());
-    let Err(Failure::QuorumUnreachable { outcome, .. }) = refused else {
+    let Err(Failure::NoLeader { outcome, .. }) = refused else {
         panic!("{refused:?}")
     };
     assert_eq!(outcome, Outcome::None);
-    world.watch.lose.push("Links");
+    world.watch.deaf.push((id("n3"), DECISIONS));
     world.heal();
     world.advance(3 * SECOND);
-    world.watch.lose.clear();
+    world.watch.deaf.clear();
     world.ask(id("n3"), verify()).unwrap();
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
-}
-
-#[test]
-fn a_removal_beats_a_link_that_another_region_has_added_before_it() {
-    let mut world = two_regions();
-    cut_off(&mut world, &HERE, &THERE);
-    let add = || put(Covers::Cluster, "http://a", None);
-    for (node, request) in [("n1", add()), ("n2", add()), ("n1", ask(LinkRequest::Remove))] {
-        world.ask(id(node), request).unwrap();
-        world.advance(SECOND);
-    }
-    world.heal();
-    world.advance(10 * SECOND);
-    assert_eq!(views(&mut world), [None, None, None]);
-}
-
-/// The other region may have promoted the link, and taken writes.
-#[test]
-fn a_repair_that_drops_writes_is_refused_while_most_of_a_region_is_away() {
-    for away in [&THERE[..], &THERE[..2]] {
-        let mut world = two_regions();
-        cut_off(&mut world, &[&HERE[..], &THERE[away.len()..]].concat(), away);
-        world
-            .ask(id("n1"), put(Covers::Cluster, "http://a", Some(true)))
-            .unwrap();
-        let refused = world.ask(id("n1"), repair(Keep::Source));
-        assert!(
-            matches!(&refused, Err(Failure::NotReady { reason }) if reason.contains("region there")),
-            "{refused:?}"
-        );
-        assert_eq!(views(&mut world)[0].as_ref().unwrap().task, None);
-        world.ask(id("n1"), verify()).unwrap();
-        world.heal();
-        world.advance(10 * SECOND);
-        world.ask(id("n1"), repair(Keep::Source)).unwrap();
-    }
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use annulus_api as api;
 use annulus_coordinator::{Answer, Failure, Level, Options, Request};
 use annulus_node::Settings;
-use annulus_protocol::{BallotStep, Message};
 use annulus_ring::Stage;
 
 use crate::recovery::{copy, put_back};
@@ -48,53 +47,9 @@ fn voters_that_lost_their_disks_name_the_voter_they_need() {
     wiped.iter().for_each(|node| world.start(*node));
     world.advance(20 * SECOND);
     let refusal = begin(&mut world, &lose(&["n4"])).unwrap_err().to_string();
-    assert!(refusal.contains("when n4 can be reached"), "{refusal}");
+    assert!(refusal.contains("start n4"), "{refusal}");
     assert!(refusal.contains("annulus ring recover"), "{refusal}");
     change(&mut world, &recover(&["n4"]));
-}
-
-/// n5 decides a recovery, and is lost before it has told anybody.
-#[test]
-fn a_second_recovery_outranks_one_that_only_a_lost_node_knows() {
-    for delay in 0..8 {
-        let mut world = World::formed(5);
-        ["n2", "n3", "n4"].into_iter().for_each(|name| world.kill(id(name)));
-        world.advance((20 + delay) * SECOND);
-        world.watch.lose = vec!["Topology"];
-        world
-            .ask(id("n5"), Request::ChangeRing(recover(&["n2", "n3", "n4"])))
-            .unwrap();
-        world.advance(SECOND);
-        world.kill(id("n5"));
-        world.watch.lose.clear();
-        world.advance(20 * SECOND);
-        change(&mut world, &recover(&["n2", "n3", "n4", "n5"]));
-        world.start(id("n5"));
-        world.advance(20 * SECOND);
-        assert_eq!(world.node(id("n1")).topology().unwrap().members(), [id("n1")].into());
-    }
-}
-
-/// The same, but voters have returned, so the second recovery has a majority.
-#[test]
-fn a_recovery_by_the_voters_outranks_one_that_only_a_lost_node_knows() {
-    let mut world = World::formed(5);
-    ["n2", "n3", "n4"].into_iter().for_each(|name| world.kill(id(name)));
-    world.advance(20 * SECOND);
-    world.watch.lose = vec!["Topology"];
-    world.ask(id("n5"), Request::ChangeRing(recover(&["n4"]))).unwrap();
-    world.advance(SECOND);
-    world.kill(id("n5"));
-    world.watch.lose.clear();
-    ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
-    world.advance(20 * SECOND);
-    change(&mut world, &recover(&["n4", "n5"]));
-    write_all(&mut world, id("n1"), "v");
-    world.start(id("n5"));
-    world.advance(20 * SECOND);
-    let members = world.node(id("n1")).topology().unwrap().members();
-    assert_eq!(members, ["n1", "n2", "n3"].map(id).into());
-    read_all(&mut world, "v");
 }
 
 pub(crate) fn lose(lost: &[&str]) -> api::RingChange {
@@ -179,12 +134,11 @@ fn a_change_is_cancelled_if_a_new_owner_is_lost() {
 
 #[test]
 fn a_lost_node_that_returns_during_the_change_takes_no_requests() {
-    let mut world = World::formed(4);
-    join(&mut world, &["n5"]);
+    let mut world = World::formed(5);
     world.kill(id("n2"));
     world.kill(id("n3"));
     world.advance(20 * SECOND);
-    begin(&mut world, &recover(&["n2"])).unwrap();
+    begin(&mut world, &lose(&["n2"])).unwrap();
     world.start(id("n2"));
     world.advance(5 * SECOND);
     assert_eq!(latest(&mut world).state, "copying", "it waits for n3");
@@ -240,34 +194,13 @@ fn the_directory_of_a_lost_node_never_serves_again() {
     check_refusal(&mut world);
 }
 
-/// Asks n2 to give up n4, which is down, and stops n3 between its promise and its acceptance. The client learns that there was no decision.
+/// Asks n2 to give up n4, which is down, while the leader does not hear the other voters. The client learns that there was no decision.
 fn lose_without_a_decision(world: &mut World) {
     world.kill(id("n4"));
     world.advance(20 * SECOND);
-    world.is_stepwise = true;
-    let client = world.send(id("n2"), Request::ChangeRing(lose(&["n4"])));
-    let accept = |world: &World| {
-        let next = world.next_message(Some((id("n2"), id("n3"))));
-        matches!(
-            next,
-            Some(Message::Ballot {
-                step: BallotStep::Accept { .. },
-                ..
-            })
-        )
-    };
-    while !accept(world) {
-        let nodes = world.nodes();
-        assert!(world.deliver(None) || nodes.into_iter().any(|node| world.end_sync(node)));
-    }
-    world.pause(id("n3"));
-    world.is_stepwise = false;
-    world.advance(5 * SECOND);
-    let reply = world.reply(client).unwrap();
-    assert!(
-        matches!(reply, Err(Failure::TimedOut { .. } | Failure::QuorumUnreachable { .. })),
-        "{reply:?}"
-    );
+    world.watch.loses_acceptances = true;
+    let reply = world.ask(id("n2"), Request::ChangeRing(lose(&["n4"])));
+    assert_eq!(reply.unwrap_err().outcome(), annulus_coordinator::Outcome::Unknown);
 }
 
 /// Otherwise another change could begin it much later, when n4 is back.
@@ -275,7 +208,7 @@ fn lose_without_a_decision(world: &mut World) {
 fn a_proposal_is_finished_after_its_client_has_given_up() {
     let mut world = World::formed(4);
     lose_without_a_decision(&mut world);
-    world.resume(id("n3"));
+    world.watch.loses_acceptances = false;
     world.advance(5 * SECOND);
     await_state(&mut world, "settled");
 }
@@ -283,10 +216,14 @@ fn a_proposal_is_finished_after_its_client_has_given_up() {
 #[test]
 fn a_node_that_is_back_is_not_given_up_by_an_old_proposal() {
     let mut world = World::formed(4);
-    lose_without_a_decision(&mut world);
+    world.kill(id("n4"));
+    world.advance(20 * SECOND);
+    world.watch.lose = vec!["Propose"];
+    let follower = world.follower();
+    world.ask(follower, Request::ChangeRing(lose(&["n4"]))).unwrap_err();
     world.start(id("n4"));
     world.advance(10 * SECOND);
-    world.resume(id("n3"));
+    world.watch.lose.clear();
     world.advance(10 * SECOND);
     let resize = api::RingChange {
         set: [(
@@ -339,23 +276,6 @@ fn voters_do_not_give_up_a_node_that_they_heard_a_moment_ago() {
     world.resume(id("n3"));
     world.advance(10 * SECOND);
     assert_n4_outlasts_a_cut(&mut world, 4 * SECOND);
-}
-
-/// Without a decision of the voters, a recovery is decided alone.
-#[test]
-fn a_recovery_is_withdrawn_if_the_lost_node_returns_during_the_vote() {
-    let mut world = World::formed(4);
-    world.kill(id("n4"));
-    world.advance(20 * SECOND);
-    world.watch.lose = vec!["Ballot"];
-    let client = world.send(id("n2"), Request::ChangeRing(recover(&["n4"])));
-    world.advance(SECOND);
-    world.start(id("n4"));
-    world.advance(5 * SECOND);
-    let refusal = world.reply(client).unwrap().unwrap_err().to_string();
-    assert!(refusal.contains("n4 is back"), "{refusal}");
-    world.watch.lose.clear();
-    assert_n4_outlasts_a_cut(&mut world, 20 * SECOND);
 }
 
 /// The new owners have taken the hints for the lost nodes. If they deleted them after the cancellation, nobody would have these writes.
@@ -419,8 +339,11 @@ fn writes_that_only_a_new_owner_has_survive_the_loss_of_old_owners() {
     world.kill(id("n2"));
     world.kill(id("n3"));
     world.advance(20 * SECOND);
-    begin(&mut world, &recover(&["n2", "n3"])).unwrap();
+    world.watch.lose = vec!["CaughtUp"];
     world.heal();
+    world.advance(2 * SECOND);
+    begin(&mut world, &recover(&["n2", "n3"])).unwrap();
+    world.watch.lose.clear();
     await_state(&mut world, "settled");
     read_all(&mut world, "v");
 }
@@ -485,14 +408,15 @@ fn a_new_owner_that_loses_its_disk_copies_from_the_old_ones_again() {
 #[test]
 fn a_second_recovery_remembers_the_nodes_that_were_already_lost() {
     let mut world = World::formed(5);
-    for name in ["n1", "n2", "n3"] {
-        world.kill(id(name));
-    }
+    ["n1", "n2", "n3"].into_iter().for_each(|name| world.kill(id(name)));
     world.advance(20 * SECOND);
-    begin(&mut world, &recover(&["n1", "n2"])).unwrap();
-    world.advance(10 * SECOND);
-    assert_eq!(latest(&mut world).state, "copying", "it waits for n3");
-    change(&mut world, &recover(&["n3"]));
+    world.watch.lose = vec!["CaughtUp", "Clocks", "ClockHashes"];
+    begin(&mut world, &recover(&["n1", "n2", "n3"])).unwrap();
+    world.kill(id("n4"));
+    world.watch.lose.clear();
+    world.advance(20 * SECOND);
+    assert_eq!(latest(&mut world).state, "copying", "it waits for n4");
+    change(&mut world, &recover(&["n4"]));
 }
 
 /// The lost nodes have decided more epochs than the one that recovers the cluster knows.
@@ -516,6 +440,10 @@ fn lost_nodes_that_return_do_not_overthrow_a_recovered_cluster() {
     world.start(id("n1"));
     world.start(id("n2"));
     world.advance(10 * SECOND);
+    for lost in ["n1", "n2"].map(id) {
+        assert!(!world.ready(lost));
+        world.kill(lost);
+    }
     read_all(&mut world, "v");
 }
 

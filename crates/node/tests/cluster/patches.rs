@@ -7,6 +7,7 @@ use annulus_coordinator::{
     Answer, BucketConfig, BucketPatch, BucketSpec, Failure, Level, Options, Outcome, Patch, Reply, Request,
 };
 
+use crate::testbed::DECISIONS;
 use crate::testbed::{MINUTE, SECOND, World, bucket, id, strict, values};
 
 pub(crate) fn patch(adjust: impl FnOnce(&mut BucketPatch)) -> Request {
@@ -35,7 +36,7 @@ fn a_patch_keeps_the_other_settings_of_a_bucket_with_keys() {
         ttl: Some(MINUTE),
         ..BucketSpec::default()
     };
-    let mut expected = config_in(world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)));
+    let mut expected = config_in(world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)));
     world.put(id("n1"), "k", "v", None, Options::default()).unwrap();
     let patched = world.ask(id("n2"), patch(|patch| patch.w = Patch::Set(Level::All)));
     expected.w = Level::All;
@@ -112,14 +113,14 @@ fn a_node_that_has_missed_a_declaration_does_not_undo_it() {
         .ask(id("n1"), patch(|patch| patch.ttl = Patch::Set(MINUTE)))
         .unwrap();
     let refused = world.ask(id("n3"), patch(|patch| patch.r = Patch::Set(Level::One)));
-    let Err(Failure::QuorumUnreachable { outcome, .. }) = refused else {
+    let Err(Failure::NoLeader { outcome, .. }) = refused else {
         panic!("{refused:?}")
     };
     assert_eq!(outcome, Outcome::None);
-    world.watch.lose.push("Buckets");
+    world.watch.deaf.push((id("n3"), DECISIONS));
     world.heal();
     world.advance(3 * SECOND);
-    world.watch.lose.clear();
+    world.watch.deaf.clear();
     let config = config_in(world.ask(id("n3"), patch(|patch| patch.w = Patch::Set(Level::All))));
     assert_eq!(
         (config.ttl, config.r, config.w),
@@ -140,17 +141,12 @@ fn conflicts_change_between_siblings_and_lww_if_they_are_named() {
             conflicts,
             ..BucketSpec::default()
         };
-        Request::DeclareBucket(bucket(), spec)
+        crate::testbed::declaring(bucket(), spec)
     };
     world
         .ask(id("n2"), declare(Some(ConflictPolicy::LastWriteWins)))
         .unwrap();
     assert_eq!(values(&world.get(id("n3"), "k", strict()).unwrap()), ["pear"]);
-    let forgotten = world.ask(id("n2"), declare(None));
-    assert!(
-        matches!(forgotten, Err(Failure::BucketHoldsKeys { .. })),
-        "{forgotten:?}"
-    );
     world.ask(id("n2"), declare(Some(ConflictPolicy::Siblings))).unwrap();
     assert_eq!(world.get(id("n3"), "k", strict()).unwrap().versions.len(), 2);
 }
@@ -170,7 +166,7 @@ fn conflicts_change_while_a_member_is_down() {
 fn an_owner_that_has_missed_a_higher_w_does_not_coordinate_with_the_lower_one() {
     let mut world = World::formed(4);
     let (owners, others) = world.preference("k");
-    world.watch.deaf = vec![(owners[0], "Declare"), (owners[0], "Buckets")];
+    world.watch.deaf = vec![(owners[0], DECISIONS)];
     let raise = patch(|patch| patch.w = Patch::Set(Level::All));
     let raising = world.send(others[0], raise);
     world.advance(10 * SECOND);
@@ -210,46 +206,20 @@ fn a_second_region_needs_w_which_decides_r_and_what_the_bucket_survives() {
 }
 
 #[test]
-fn a_patch_that_has_waited_for_a_silent_node_does_not_undo_a_later_one() {
+fn a_patch_that_was_overtaken_does_not_undo_the_later_one() {
     let mut world = World::formed(5);
+    let (leader, slow) = (world.leader(), world.follower());
     let set_ttl = |ttl| patch(|patch| patch.ttl = ttl);
-    world.ask(id("n1"), set_ttl(Patch::Set(MINUTE))).unwrap();
-    world.cut(id("n3"), id("n1"));
-    world.watch.deaf.push((id("n3"), "Buckets"));
+    world.ask(leader, set_ttl(Patch::Set(MINUTE))).unwrap();
+    world.watch.lose.push("Propose");
+    let waiting = world.send(slow, patch(|patch| patch.w = Patch::Set(Level::All)));
+    world.advance(SECOND / 2);
+    world.ask(leader, set_ttl(Patch::Reset)).unwrap();
+    world.watch.lose.clear();
     world.advance(3 * SECOND);
-    world.watch.deaf.push((id("n2"), "Declare"));
-    let waiting = world.send(id("n3"), patch(|patch| patch.w = Patch::Set(Level::All)));
-    world.advance(SECOND);
-    world.watch.deaf.retain(|(node, _)| *node != id("n2"));
-    world.ask(id("n1"), set_ttl(Patch::Reset)).unwrap();
-    world.advance(15 * SECOND);
-    assert!(world.reply(waiting).is_some());
-    world.watch.deaf.clear();
-    world.advance(5 * SECOND);
-    assert_eq!(config_at(&mut world, "n4").ttl, None);
-}
-
-#[test]
-fn what_expires_while_a_patch_waits_does_so_under_the_former_conflicts() {
-    use ConflictPolicy::{LastWriteWins, Siblings};
-    for (former, next, expected) in [(Siblings, LastWriteWins, &["old"][..]), (LastWriteWins, Siblings, &[])] {
-        let mut world = World::formed(3);
-        let change = |conflicts| patch(|patch| patch.conflicts = Patch::Set(conflicts));
-        world.ask(id("n1"), change(Siblings)).unwrap();
-        let token = world.put(id("n1"), "k", "first", None, strict()).unwrap().token;
-        for (value, ttl) in [("old", None), ("new", Some(SECOND / 2))] {
-            let options = Options { ttl, ..strict() };
-            world.put(id("n1"), "k", value, Some(&token), options).unwrap();
-        }
-        world.ask(id("n1"), change(former)).unwrap();
-        world.watch.deaf.push((id("n3"), "Declare"));
-        let waiting = world.send(id("n1"), change(next));
-        world.advance(SECOND);
-        world.watch.deaf.clear();
-        world.advance(15 * SECOND);
-        assert_eq!(config_in(world.reply(waiting).unwrap()).conflicts, next);
-        assert_eq!(values(&world.get(id("n1"), "k", strict()).unwrap()), expected);
-    }
+    let config = config_in(world.reply(waiting).unwrap());
+    assert_eq!((config.ttl, config.w), (None, Level::All));
+    assert_eq!(config_at(&mut world, "n4"), config);
 }
 
 #[test]

@@ -42,7 +42,10 @@ fn regions(copies: &[(&str, u8)], home: Option<&str>) -> BucketSpec {
 }
 
 fn declare(world: &mut World, bucket: &str, spec: BucketSpec) -> Result<BucketView, Failure> {
-    match world.ask(id("n1"), Request::DeclareBucket(Bucket::parse(bucket).unwrap(), spec))? {
+    match world.ask(
+        id("n1"),
+        crate::testbed::declaring(Bucket::parse(bucket).unwrap(), spec),
+    )? {
         Answer::Bucket(view) => Ok(view),
         other => panic!("{other:?}"),
     }
@@ -419,13 +422,19 @@ fn a_region_says_how_far_it_may_be_behind() {
 }
 
 #[test]
-fn settings_of_a_bucket_can_change_while_a_region_is_dark() {
-    let mut world = with_carts();
-    world.advance(5 * SECOND);
-    kill_all(&mut world, US);
-    let mut spec = regions(&[("eu", 3), ("us", 3)], None);
-    spec.max_siblings = Some(7);
-    assert_eq!(declare(&mut world, "carts", spec).unwrap().config.max_siblings, 7);
+fn only_the_region_with_most_voters_changes_settings_while_the_other_is_dark() {
+    for (dark, asked, has_majority) in [(EU, US[0], true), (US, EU[0], false)] {
+        let mut world = with_carts();
+        world.advance(5 * SECOND);
+        kill_all(&mut world, dark);
+        let mut spec = regions(&[("eu", 3), ("us", 3)], None);
+        spec.max_siblings = Some(7);
+        let reply = world.ask(
+            id(asked),
+            crate::testbed::declaring(Bucket::parse("carts").unwrap(), spec),
+        );
+        assert_eq!(reply.is_ok(), has_majority, "{reply:?}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Idle nodes of a large cluster send little, and their peers still hear of every change.
 
-use annulus_coordinator::{BucketSpec, Consistency, Options, Request};
+use annulus_coordinator::{BucketSpec, Consistency, Options};
 use annulus_node::Settings;
 use annulus_ring::NodeId;
 
@@ -17,7 +17,7 @@ fn idle(nodes: usize, consistency: Consistency, adjust: impl Fn(&mut Settings)) 
         consistency: Some(consistency),
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
     world.advance(5 * SECOND);
     for key in 0..20 {
         world

@@ -2,7 +2,6 @@
 
 use annulus_api as api;
 use annulus_coordinator::{Options, Request};
-use annulus_protocol::Message;
 use annulus_ring::{Address, NodeId, Placement};
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -10,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::lost_nodes::{lose, recover};
 use crate::recovery::{copy, from_one, put_back};
-use crate::ring_changes::{add, begin, change, join, remove};
+use crate::ring_changes::{add, begin, change, join};
 use crate::testbed::{SECOND, World, YEAR_MILLIS, address, id, sloppy, strict, values};
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "k2"];
@@ -155,7 +154,7 @@ fn a_second_restore_saves_the_writes_of_a_member_that_was_kept_out() {
     world.advance(20 * SECOND);
     world.start(id("n3"));
     world.advance(20 * SECOND);
-    let generation = |world: &World| world.node(id("n1")).topology().unwrap().generation();
+    let generation = |world: &World| world.node(id("n1")).metadata().edition().generation;
     let first = generation(&world);
     for (node, backup) in restored.into_iter().zip(backups) {
         world.kill(node);
@@ -167,7 +166,7 @@ fn a_second_restore_saves_the_writes_of_a_member_that_was_kept_out() {
     world.kill(id("n3"));
     start_restored(&mut world, &[id("n3"), id("n2")]);
     world.advance(60 * SECOND);
-    assert!(generation(&world) > first);
+    assert_ne!(generation(&world), first);
     for (node, key) in world.nodes().into_iter().zip(KEYS) {
         assert_eq!(values(&world.get(node, key, strict()).unwrap()), ["later"]);
     }
@@ -295,7 +294,7 @@ fn the_generation_begins_although_a_member_is_late_or_lacks_the_flag() {
     world.advance(10 * SECOND);
     for node in world.nodes() {
         assert!(world.ready(node));
-        assert!(world.node(node).topology().unwrap().generation() > 0);
+        assert!(world.node(node).metadata().lineage().has_ancestors());
     }
 }
 
@@ -328,11 +327,11 @@ fn restored_without_n4(leaving: &api::RingChange) -> World {
     change(&mut world, leaving);
     world.advance(20 * SECOND);
     world.kill(id("n4"));
-    put_back_after(&mut world, &[id("n1")], |_| {});
-    start_restored(&mut world, &[id("n1")]);
-    ["n2", "n3"].into_iter().for_each(|name| world.start(id(name)));
+    let members = ["n1", "n2", "n3"].map(id);
+    put_back_after(&mut world, &members, |_| {});
+    start_restored(&mut world, &members);
     world.advance(20 * SECOND);
-    assert!(world.node(id("n1")).topology().unwrap().generation() > 0);
+    assert!(world.node(id("n1")).metadata().lineage().has_ancestors());
     world
 }
 
@@ -344,25 +343,4 @@ fn a_node_that_was_lost_before_the_restore_learns_of_its_loss() {
     world.empty_given_up(lost);
     change(&mut world, &add(&["n4"]));
     assert!(world.ready(lost));
-}
-
-#[test]
-fn all_members_listen_to_a_former_member_as_soon_as_it_has_the_new_generation() {
-    let (mut world, former) = (restored_without_n4(&remove(&["n4"])), id("n4"));
-    let members = ["n1", "n2", "n3"].map(id);
-    let keep_it_out = |world: &mut World| {
-        let views = members.map(|member| format!("{:?}", world.look(member, Request::Cluster)));
-        views.map(|view| view.contains("kept out"))
-    };
-    // All of them hear its old epoch, and it gets the ring only between two rounds of gossip.
-    world.watch.deaf = vec![(former, "Topology")];
-    // The last one has not called back yet.
-    world.cut_connection((members[2], former));
-    world.start(former);
-    world.advance(SECOND * 3 / 5);
-    assert_eq!(keep_it_out(&mut world), [true; 3]);
-    let mut ring = Vec::new();
-    world.node(members[0]).topology().unwrap().encode(&mut ring);
-    world.inject(members[0], former, Message::Topology(ring.into()));
-    assert_eq!(keep_it_out(&mut world), [false; 3]);
 }

@@ -250,40 +250,6 @@ pub(crate) fn cancel(world: &mut World) {
     await_state(world, "cancelled");
 }
 
-/// Even if none of them receives it when it is decided. This is also true for 100 nodes, but the test then takes minutes.
-#[test]
-fn a_new_epoch_reaches_all_nodes_within_a_second() {
-    let nodes = 20;
-    let mut world = World::formed(nodes);
-    world.watch.lose.push("Topology");
-    let change = api::RingChange {
-        set: [(
-            "n1".to_owned(),
-            api::MemberSettings {
-                capacity: Some(2.0),
-                zone: None,
-                machine: None,
-                region: None,
-            },
-        )]
-        .into(),
-        ..api::RingChange::default()
-    };
-    begin(&mut world, &change).unwrap();
-    world.watch.lose.clear();
-    let is_behind = |node| world.metric(node, "epoch") == 1;
-    assert_eq!(
-        world.nodes().into_iter().filter(|node| is_behind(*node)).count(),
-        nodes - 1
-    );
-    let decided = world.now();
-    while world.nodes().iter().any(|node| world.metric(*node, "epoch") == 1) {
-        world.advance(SECOND / 10);
-    }
-    let took = world.now() - decided;
-    assert!(took <= SECOND, "{took:?}");
-}
-
 #[test]
 fn hints_for_a_node_that_leaves_go_to_the_new_owners() {
     let mut world = World::formed(5);

@@ -27,7 +27,7 @@ fn declare(world: &mut World, name: &str, consistency: Option<Consistency>) {
         consistency,
         ..BucketSpec::default()
     };
-    let request = Request::DeclareBucket(Bucket::parse(name).unwrap(), spec);
+    let request = crate::testbed::declaring(Bucket::parse(name).unwrap(), spec);
     world.ask(id("n1"), request).unwrap();
     world.advance(4 * SECOND);
 }

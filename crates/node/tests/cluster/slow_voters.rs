@@ -42,7 +42,7 @@ fn a_change_goes_on_although_one_voter_is_silent_and_the_others_are_slow() {
     let mut world = World::formed(3);
     join(&mut world, &["n4"]);
     begin(&mut world, &add(&["n4"])).unwrap();
-    world.watch.deaf = vec![(id("n3"), "Ballot")];
+    world.watch.deaf = vec![(id("n3"), "Log")];
     world.watch.loses_acceptances = true;
     world.advance(10 * SECOND);
     world.sync_time = SLOW;

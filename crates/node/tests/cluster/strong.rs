@@ -128,7 +128,7 @@ impl World {
 
     fn strong_as(count: usize, spec: BucketSpec) -> World {
         let mut world = World::with(count, |settings| settings.strong_groups = GROUPS);
-        world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+        world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
         world.advance(4 * SECOND);
         world
     }
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    fn isolate(&mut self, node: NodeId) {
+    pub(crate) fn isolate(&mut self, node: NodeId) {
         self.nodes()
             .into_iter()
             .filter(|other| *other != node)

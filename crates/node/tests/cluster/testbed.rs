@@ -5,12 +5,16 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use annulus_causality::Version;
+use annulus_consensus::log::Step;
 use annulus_coordinator::{
     Answer, Condition, Failure, Found, KeyRequest, ListRequest, Mode, NewValue, Operation, Options, Page, Reply,
     Request, Written,
 };
+use annulus_coordinator::{BucketPatch, BucketSpec, Patch};
+use annulus_metadata::Command;
+use annulus_metadata::Update;
 use annulus_node::{Effect, Input, Settings};
-use annulus_protocol::{BallotStep, Message, PeerWrite, Want};
+use annulus_protocol::{Message, PeerWrite, Want};
 use annulus_ring::{Address, Bucket, Key, NodeId, NodeName, Partitions, Placement, Topology};
 use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
@@ -31,11 +35,7 @@ pub(crate) struct Traffic {
     pub(crate) lose: Vec<&'static str>,
     /// Messages of these kinds do not reach these nodes.
     pub(crate) deaf: Vec<(NodeId, &'static str)>,
-    /// Voters promise, but are never asked to accept a topology.
-    pub(crate) loses_proposals: bool,
-    /// The same for only these voters.
-    pub(crate) never_asked_to_accept: Vec<NodeId>,
-    /// Voters accept a topology, but its proposer never hears that.
+    /// Voters store entries, but the leader never hears that.
     pub(crate) loses_acceptances: bool,
     /// The number of messages sent, by kind.
     pub(crate) sent: BTreeMap<&'static str, usize>,
@@ -49,6 +49,7 @@ pub(crate) struct Traffic {
     pub(crate) last_proposed: Option<Topology>,
     /// The address of a source that each node has called last.
     pub(crate) last_called: BTreeMap<NodeId, String>,
+    pub(crate) leader: Option<NodeId>,
     pub(crate) log: Vec<String>,
 }
 
@@ -66,12 +67,22 @@ impl Watch for Traffic {
                             self.requests.push((kind, *request))
                         }
                         Message::Forward(forward) => self.requests.push((kind, forward.id.number)),
-                        Message::Gossip { losses, .. } => self.last_loss = self.last_loss.max(losses.last),
+                        Message::Gossip { losses, gossip, .. } => {
+                            self.last_loss = self.last_loss.max(losses.last);
+                            if matches!(gossip.advertised.role, annulus_membership::Role::Leader(_)) {
+                                self.leader = Some(node);
+                            }
+                        }
                         Message::CatchUp { wants, .. } => self.wants.extend_from_slice(wants),
-                        Message::Ballot {
-                            step: BallotStep::Accept { topology },
-                            ..
-                        } => self.last_proposed = Topology::decode(topology).ok(),
+                        Message::Log { envelope, .. } => {
+                            if let Step::Append { entries, .. } = &envelope.step {
+                                let commands = entries
+                                    .iter()
+                                    .filter_map(|entry| Command::decode(entry.data.clone()).ok());
+                                let rings = commands.filter_map(|command| command.ring().cloned());
+                                self.last_proposed = rings.last().or(self.last_proposed.take());
+                            }
+                        }
                         _ => {}
                     }
                 }
@@ -84,19 +95,20 @@ impl Watch for Traffic {
 
     fn loses(&mut self, flight: &Flight) -> bool {
         let kind = flight.message.kind();
-        let loses_step = match &flight.message {
-            Message::Ballot { step, .. } => match step {
-                BallotStep::Accept { .. } => {
-                    self.loses_proposals || self.never_asked_to_accept.contains(&flight.connection.1)
-                }
-                BallotStep::Accepted => self.loses_acceptances,
-                _ => false,
-            },
-            _ => false,
-        };
-        loses_step || self.lose.contains(&kind) || self.deaf.contains(&(flight.connection.1, kind))
+        let loses_step = self.loses_acceptances
+            && matches!(&flight.message, Message::Log { envelope, .. } if matches!(envelope.step, Step::Appended(_)));
+        let is_lost = |kind| self.lose.contains(&kind) || self.deaf.contains(&(flight.connection.1, kind));
+        let is_decision = matches!(kind, "Log" | "Decided" | "Metadata");
+        let is_entry = matches!(&flight.message, Message::Log { envelope, .. } if matches!(&envelope.step, Step::Append { entries, .. } if !entries.is_empty()));
+        loses_step || is_lost(kind) || (is_decision && (is_lost(DECISIONS) || (is_lost(COMMITS) && !is_entry)))
     }
 }
+
+/// Stands for all kinds of message that bring a node decisions of the log.
+pub(crate) const DECISIONS: &str = "Decisions";
+
+/// The same, but a voter still gets entries.
+pub(crate) const COMMITS: &str = "Commits";
 
 pub(crate) fn id(name: &str) -> NodeId {
     NodeId::of(&NodeName::parse(name).unwrap())
@@ -242,6 +254,56 @@ impl World {
         self.input(to, Input::Message { from, message });
     }
 
+    /// The node that has said last that it leads the log of the metadata.
+    pub(crate) fn leader(&mut self) -> NodeId {
+        self.advance(SECOND);
+        self.watch.leader.unwrap()
+    }
+
+    /// One of the first two nodes that does not lead that log.
+    pub(crate) fn follower(&mut self) -> NodeId {
+        if self.leader() == id("n1") { id("n2") } else { id("n1") }
+    }
+
+    /// Lets another node lead that log, if this one does.
+    pub(crate) fn depose(&mut self, node: NodeId) {
+        if self.leader() == node {
+            self.isolate(node);
+            self.advance(5 * SECOND);
+            self.heal();
+            self.advance(5 * SECOND);
+            assert_ne!(self.leader(), node);
+        }
+    }
+
+    /// Lets a node hear decisions again, but only from the peers that its requests reach.
+    pub(crate) fn stop_telling(&mut self, node: NodeId) {
+        self.watch.lose = vec!["Gossip"];
+        self.advance(SECOND / 2);
+        self.watch.deaf = vec![(node, "Log"), (node, "Decided")];
+    }
+
+    /// Asks the leader to decide what no client could ask for.
+    pub(crate) fn decide(&mut self, updates: Vec<Update>) {
+        let node = self.any_running().unwrap();
+        let seen = self.node(node).metadata().edition();
+        let (id, by, time_ms) = (seen.index, None, self.time(node).wall_millis);
+        let command = Command {
+            id,
+            by,
+            seen,
+            time_ms,
+            updates,
+        }
+        .encode();
+        for _ in 0..3 {
+            self.nodes()
+                .into_iter()
+                .for_each(|to| self.inject(node, to, Message::Propose(command.clone())));
+            self.advance(SECOND / 2);
+        }
+    }
+
     /// Overwrites the stored record of a key.
     pub(crate) fn damage(&self, node: NodeId, key: &str) {
         let damaged = Bytes::from_static(b"damaged");
@@ -348,4 +410,29 @@ pub(crate) fn keys_beside(key: &str) -> impl Iterator<Item = String> {
     (0..)
         .map(|number| format!("x{number}"))
         .filter(move |key| address(key).partition == home)
+}
+
+/// A declaration of these settings, and of the defaults for all others. It leaves the shape alone unless it names one.
+pub(crate) fn declaring(bucket: Bucket, spec: BucketSpec) -> Request {
+    fn whole<T>(value: Option<T>) -> Patch<T> {
+        value.map_or(Patch::Reset, Patch::Set)
+    }
+    let regions = spec.regions.as_ref();
+    let mut patch = BucketPatch {
+        consistency: whole(spec.consistency),
+        r: whole(spec.r),
+        w: whole(spec.w),
+        mode: whole(spec.mode),
+        durability: whole(spec.durability),
+        conflicts: whole(spec.conflicts),
+        ttl: whole(spec.ttl),
+        max_siblings: whole(spec.max_siblings),
+        ..BucketPatch::default()
+    };
+    if spec.n.is_some() || regions.is_some() {
+        patch.n = whole(spec.n);
+        patch.regions = whole(regions.map(|regions| regions.iter().map(|(name, n)| (name.to_owned(), n)).collect()));
+        patch.home = whole(regions.and_then(|regions| regions.home()).map(str::to_owned));
+    }
+    Request::PatchBucket(bucket, Box::new(patch))
 }

@@ -21,7 +21,7 @@ fn declare(world: &mut World, conflicts: ConflictPolicy) {
         conflicts: Some(conflicts),
         ..BucketSpec::default()
     };
-    let declared = world.ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec));
+    let declared = world.ask(id("n1"), crate::testbed::declaring(Bucket::parse("b").unwrap(), spec));
     assert!(declared.is_ok(), "{declared:?}");
 }
 
@@ -494,7 +494,7 @@ fn a_wrong_operation_is_refused_with_the_supported_ones() {
         ttl: Some(SECOND),
         ..BucketSpec::default()
     };
-    let refused = world.ask(id("n1"), Request::DeclareBucket(Bucket::parse("s").unwrap(), spec));
+    let refused = world.ask(id("n1"), crate::testbed::declaring(Bucket::parse("s").unwrap(), spec));
     assert!(
         matches!(refused, Err(Failure::Invalid { parameter: "ttl", .. })),
         "{refused:?}"

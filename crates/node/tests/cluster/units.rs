@@ -38,8 +38,6 @@ pub(crate) mod requester;
 mod runner_check;
 #[path = "../../src/data/replication/scrub/rate.rs"]
 mod scrub_rate;
-#[path = "../../src/data/strong/election.rs"]
-mod strong_election;
 #[path = "../../src/data/strong/lifetime.rs"]
 mod strong_lifetime;
 #[path = "../../src/data/request/traffic/counts.rs"]

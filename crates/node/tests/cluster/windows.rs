@@ -4,7 +4,7 @@ use std::num::NonZeroI64;
 use std::time::Duration;
 
 use annulus_causality::{Change, ConflictPolicy, Count};
-use annulus_coordinator::{Answer, BucketSpec, FOREVER, Failure, Level, Operation, Options, Request};
+use annulus_coordinator::{Answer, BucketSpec, FOREVER, Failure, Level, Operation, Options};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::testbed::{MINUTE, SECOND, World, id, on_key};
@@ -15,7 +15,7 @@ fn declare(world: &mut World, ttl: Option<Duration>) -> Result<Answer, Failure> 
         ttl,
         ..BucketSpec::default()
     };
-    world.ask(id("n1"), Request::DeclareBucket(Bucket::parse("b").unwrap(), spec))
+    world.ask(id("n1"), crate::testbed::declaring(Bucket::parse("b").unwrap(), spec))
 }
 
 fn counters(nodes: usize, ttl: Option<Duration>) -> World {

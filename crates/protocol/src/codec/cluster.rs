@@ -2,13 +2,25 @@
 
 use annulus_causality::{ConflictPolicy, DecodeError, Era, Reader, put_bytes};
 use annulus_coordinator::{BucketConfig, Durability, Level, Mode};
-use annulus_membership::Gossip;
-use annulus_ring::{Key, NodeId, Placement};
+use annulus_membership::{Edition, Gossip};
+use annulus_ring::{Key, NodeId, Placement, Topology};
 
 use super::value::{Wire, wire_as, wire_by_itself, wire_enum, wire_struct};
-use crate::message::{BucketRecord, Rank, Vouching};
+use crate::message::{BucketRecord, Vouching};
 
 wire_by_itself!(Gossip);
+
+impl Wire for Topology {
+    fn put(&self, out: &mut Vec<u8>) {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        put_bytes(out, &bytes);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        Topology::decode(&reader.bytes(what)?).map_err(|_| reader.malformed(what))
+    }
+}
 
 // A hash, so it has a fixed length: a varint would make it longer.
 wire_as! { NodeId as [u8; 8], |node| node.0.to_le_bytes(), |bytes| Some(NodeId(u64::from_le_bytes(bytes))) }
@@ -106,6 +118,10 @@ wire_struct!(BucketRecord {
     authored,
     lacks_keys
 });
-wire_struct!(Rank { placed, version, by });
+wire_struct!(Edition {
+    generation,
+    index,
+    mark
+});
 wire_struct!(Era { policy, until_ms });
 wire_struct!(Vouching { is_safe, vouched });

@@ -1,7 +1,7 @@
 //! Encodings of the messages about strong buckets.
 
 use annulus_causality::{DecodeError, Reader};
-use annulus_consensus::log::{Config, Entry, Envelope, Point, Snapshot, Step};
+use annulus_consensus::log::{Config, Entry, Envelope, Member, Point, Snapshot, State, Step};
 use annulus_coordinator::{Action, Idempotency, Line, LineResult, ListRequest, Page, Transacted, Transaction};
 use annulus_ring::{Group, Placement};
 
@@ -33,6 +33,17 @@ wire_struct!(GroupMessage {
 });
 wire_struct!(Envelope { from, to, term, step });
 wire_struct!(Point { term, index });
+wire_struct!(Member { node, id });
+wire_struct!(State {
+    id,
+    term,
+    vote,
+    dropped,
+    applied,
+    commit,
+    last,
+    config
+});
 wire_struct!(Entry { term, is_config, data });
 wire_struct!(Snapshot { last, config, state });
 
@@ -82,6 +93,7 @@ wire_struct!(Ask {
     deadline,
     placement,
     declared,
+    seal,
     wish
 });
 

@@ -148,7 +148,6 @@ wire_enum!(Failure {
     22 => FeedUnavailable { detail },
     23 => RegionUnreachable { region, required, answered, outcome },
     24 => NoSuchAccount { name },
-    25 => AccountConflict { name },
     26 => Forbidden { needed },
     27 => Unauthenticated { detail },
     28 => Standby { bucket, link },

@@ -14,8 +14,9 @@ use bytes::Bytes;
 
 use crate::message::Refusal;
 
-/// A value in a message.
-pub(crate) trait Wire: Sized {
+/// A value in a message, or in a stored record.
+pub trait Wire: Sized {
+    /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
 
     /// Decodes a value. `what` is the field's name, for the error message.
@@ -23,27 +24,29 @@ pub(crate) trait Wire: Sized {
 }
 
 /// An enum whose encoding starts with a tag byte.
-pub(crate) trait Tagged {
+pub trait Tagged {
     /// The tag and name of each variant, in ascending order.
     const VARIANTS: &'static [(u8, &'static str)];
 
+    /// The name of this variant.
     fn variant(&self) -> &'static str;
 }
 
 /// Implements [`Wire`] for a struct. The fields are encoded in the order listed.
+#[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),+ $(,)? }) => {
-        impl $crate::codec::value::Wire for $name {
+        impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 let Self { $($field),+ } = self;
-                $( $crate::codec::value::Wire::put($field, out); )+
+                $( $crate::Wire::put($field, out); )+
             }
 
             fn read(
                 reader: &mut annulus_causality::Reader,
                 _: &'static str,
             ) -> Result<Self, annulus_causality::DecodeError> {
-                $( let $field = $crate::codec::value::Wire::read(reader, stringify!($field))?; )+
+                $( let $field = $crate::Wire::read(reader, stringify!($field))?; )+
                 Ok(Self { $($field),+ })
             }
         }
@@ -52,18 +55,19 @@ macro_rules! wire_struct {
 pub(crate) use wire_struct;
 
 /// Implements [`Wire`] and [`Tagged`] for an enum, from a list of tags, variants and fields. A tag after `;` is only in stored data.
+#[macro_export]
 macro_rules! wire_enum {
     ($name:ident {
         $( $tag:literal => $variant:ident $( ( $($inner:ident),+ ) )? $( { $($field:ident),+ } )? ),+ $(,)?
         $( ; $stored_tag:literal => $read_stored:ident )?
     }) => {
-        impl $crate::codec::value::Wire for $name {
+        impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
                     $( Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )? => {
                         out.push($tag);
-                        $( $( $crate::codec::value::Wire::put($inner, out); )+ )?
-                        $( $( $crate::codec::value::Wire::put($field, out); )+ )?
+                        $( $( $crate::Wire::put($inner, out); )+ )?
+                        $( $( $crate::Wire::put($field, out); )+ )?
                     } )+
                 }
             }
@@ -74,8 +78,8 @@ macro_rules! wire_enum {
             ) -> Result<Self, annulus_causality::DecodeError> {
                 match reader.u8(what)? {
                     $( $tag => {
-                        $( $( let $inner = $crate::codec::value::Wire::read(reader, stringify!($inner))?; )+ )?
-                        $( $( let $field = $crate::codec::value::Wire::read(reader, stringify!($field))?; )+ )?
+                        $( $( let $inner = $crate::Wire::read(reader, stringify!($inner))?; )+ )?
+                        $( $( let $field = $crate::Wire::read(reader, stringify!($field))?; )+ )?
                         Ok(Self::$variant $( ( $($inner),+ ) )? $( { $($field),+ } )?)
                     } )+
                     $( $stored_tag => $read_stored(reader), )?
@@ -84,7 +88,7 @@ macro_rules! wire_enum {
             }
         }
 
-        impl $crate::codec::value::Tagged for $name {
+        impl $crate::Tagged for $name {
             const VARIANTS: &'static [(u8, &'static str)] = &[ $( ($tag, stringify!($variant)) ),+ ];
 
             fn variant(&self) -> &'static str {
@@ -100,7 +104,7 @@ pub(crate) use wire_enum;
 /// Implements [`Wire`] for types that have their own `encode` and `decode`.
 macro_rules! wire_by_itself {
     ($($name:ty),+ $(,)?) => { $(
-        impl $crate::codec::value::Wire for $name {
+        impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 self.encode(out);
             }
@@ -121,10 +125,10 @@ wire_by_itself!(Abridged, CausalContext, Dot, Object, Timestamp, Version);
 /// Implements [`Wire`] for a type that is encoded as another one, from the conversions there and back. The way back may fail.
 macro_rules! wire_as {
     ($name:ty as $other:ty, $there:expr, $back:expr) => {
-        impl $crate::codec::value::Wire for $name {
+        impl $crate::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 let there: fn(&Self) -> $other = $there;
-                $crate::codec::value::Wire::put(&there(self), out);
+                $crate::Wire::put(&there(self), out);
             }
 
             fn read(
@@ -132,7 +136,7 @@ macro_rules! wire_as {
                 what: &'static str,
             ) -> Result<Self, annulus_causality::DecodeError> {
                 let back: fn($other) -> Option<Self> = $back;
-                back($crate::codec::value::Wire::read(reader, what)?).ok_or_else(|| reader.malformed(what))
+                back($crate::Wire::read(reader, what)?).ok_or_else(|| reader.malformed(what))
             }
         }
     };

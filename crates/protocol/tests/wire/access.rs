@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use crate::strategies::{bucket, bytes, number};
 
-pub(crate) fn samples() -> [Message; 2] {
+pub(crate) fn sample() -> AccessRecord {
     let edit = |version| Edit { version, random: 77 };
     let settings = AccountSettings {
         rights: Rights {
@@ -32,22 +32,24 @@ pub(crate) fn samples() -> [Message; 2] {
         },
         expires: Some(1_800_000_000_000),
     };
-    let account = AccessRecord::Account(AccountRecord {
+    AccessRecord::Account(AccountRecord {
         name: AccountName::parse("shop").unwrap(),
         created: edit(1),
         account: Some(Account {
             settings: (edit(2), settings),
             token: (edit(3), TokenHash([5; 32])),
         }),
-    });
-    let revoked = AccessRecord::Revoked(Revocation {
+    })
+}
+
+pub(crate) fn samples() -> [Message; 2] {
+    let record = Revocation {
         serial: "4a1b".parse().unwrap(),
         at_ms: 1_800_000_000_000,
-    });
-    let record = Box::new(revoked.clone());
+    };
     [
-        Message::Access(vec![account, revoked]),
-        Message::DeclareAccess { request: 5, record },
+        Message::Revocations(vec![record.clone()]),
+        Message::Revoke { request: 5, record },
     ]
 }
 
@@ -96,11 +98,10 @@ fn record() -> impl Strategy<Value = AccessRecord> {
 }
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
-    prop_oneof![
-        vec(record(), 0..3).prop_map(Message::Access),
-        (number(), record().prop_map(Box::new))
-            .prop_map(|(request, record)| Message::DeclareAccess { request, record }),
-    ]
+    prop_oneof![record().prop_map(|record| match record {
+        AccessRecord::Revoked(record) => Message::Revoke { request: 5, record },
+        account => crate::messages::carrying(&account),
+    }),]
     .boxed()
 }
 

@@ -147,6 +147,7 @@ fn every_result() -> Told {
 
 fn asking(wish: Wish) -> Message {
     Message::Ask(Box::new(Ask {
+        seal: None,
         request: 77,
         attempt: (1 << 20, 300),
         deadline: samples::DEADLINE,
@@ -429,6 +430,7 @@ fn ask() -> impl Strategy<Value = Ask> {
     ];
     (number(), (number(), number()), instant(), group(), number(), wish).prop_map(
         |(request, attempt, deadline, group, declared, wish)| Ask {
+            seal: (declared > 9).then_some(declared),
             request,
             attempt,
             deadline,

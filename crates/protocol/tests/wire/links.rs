@@ -34,7 +34,7 @@ fn carts() -> Bucket {
     Bucket::parse("carts").unwrap()
 }
 
-fn record() -> LinkRecord {
+pub(crate) fn record() -> LinkRecord {
     LinkRecord {
         name: LinkName::parse("dr").unwrap(),
         version: 9,
@@ -236,15 +236,8 @@ fn inventories_match_the_golden_files() {
     assert_eq!(Inventory::decode(answered.into()), Ok(inventory));
 }
 
-pub(crate) fn samples() -> [Message; 3] {
-    [
-        Message::Links(vec![record()]),
-        Message::DeclareLink {
-            request: 5,
-            record: Box::new(record()),
-        },
-        Message::LinkProgress(vec![progress()]),
-    ]
+pub(crate) fn samples() -> [Message; 1] {
+    [Message::LinkProgress(vec![progress()])]
 }
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
@@ -298,8 +291,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         ..progress()
     });
     prop_oneof![
-        vec(record.clone(), 0..3).prop_map(Message::Links),
-        (number(), record.prop_map(Box::new)).prop_map(|(request, record)| Message::DeclareLink { request, record }),
+        record.prop_map(|record| crate::messages::carrying(&record)),
         vec(report, 0..3).prop_map(Message::LinkProgress),
     ]
     .boxed()

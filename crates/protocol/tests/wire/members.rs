@@ -4,6 +4,7 @@ use annulus_membership::{
     Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Pace, Secret,
     ShownVote, WallClock, Witnessed,
 };
+use annulus_membership::{Edition, Role};
 use annulus_protocol::{Message, RegionLag, RegionReport};
 use annulus_ring::{Capacity, Member, NodeName, Partitions};
 use proptest::collection::vec;
@@ -70,8 +71,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
                         is_epoch_confirmed,
                         is_full,
                         regions,
-                        access_fingerprint,
-                        links_fingerprint: !access_fingerprint,
+                        revocations_fingerprint: access_fingerprint,
                         losses: crate::links::LOSSES,
                         has_hints: !is_full,
                         vouching: annulus_protocol::Vouching {
@@ -86,23 +86,37 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
             crate::inspect::message(),
             crate::links::message()
         ],
-        bytes(64).prop_map(Message::Topology),
-        vec(record(), 0..4).prop_map(Message::Buckets),
-        (number(), record()).prop_map(|(request, record)| Message::Declare { request, record }),
+        bytes(64).prop_map(Message::Metadata),
+        record().prop_map(|record| crate::messages::carrying(&record)),
+        (number(), number(), bytes(64)).prop_map(|(generation, index, command)| Message::Decided {
+            after: Edition {
+                generation,
+                index,
+                mark: index as u16
+            },
+            index,
+            command
+        }),
         number().prop_map(|request| Message::Declared { request }),
     ]
     .boxed()
 }
 
 fn gossip() -> impl Strategy<Value = Gossip> {
-    let advertised = (number(), any::<u64>(), any::<u64>(), number()).prop_map(
-        |(epoch, topology_fingerprint, buckets_fingerprint, unfinished)| Advertised {
-            epoch,
-            topology_fingerprint,
-            unfinished,
-            buckets_fingerprint,
-        },
-    );
+    let advertised =
+        (number(), any::<u64>(), any::<u64>(), number()).prop_map(|(epoch, generation, replica, unfinished)| {
+            Advertised {
+                edition: Edition {
+                    generation,
+                    index: epoch,
+                    mark: replica as u16,
+                },
+                epoch,
+                unfinished,
+                replica,
+                role: [Role::Learner, Role::Voter, Role::Leader(epoch / 2 + 1)][replica as usize % 3],
+            }
+        });
     let formation = prop_oneof![
         candidate().prop_map(Formation::Candidate),
         any::<[u8; 32]>().prop_map(|key| Formation::Welcome { key: Secret::new(key) }),

@@ -76,8 +76,8 @@ fn encoding_allocates_nothing() {
 
 #[test]
 fn decoded_values_are_slices_of_the_frame() {
-    let frame = encoded(&Message::Topology(Bytes::from_static(b"a ring")));
-    let Ok(Message::Topology(ring)) = Message::decode(frame.clone()) else {
+    let frame = encoded(&Message::Metadata(Bytes::from_static(b"a ring")));
+    let Ok(Message::Metadata(ring)) = Message::decode(frame.clone()) else {
         panic!("a ring was encoded")
     };
     assert_eq!(ring.as_ptr(), frame[2..].as_ptr());
@@ -130,4 +130,16 @@ fn message_tags_are_ascending_and_names_are_unique() {
     assert!(kinds.windows(2).all(|pair| pair[0].0 < pair[1].0));
     let names: std::collections::BTreeSet<_> = kinds.iter().map(|(_, name)| name).collect();
     assert_eq!(names.len(), kinds.len());
+}
+
+/// A message with a record of the metadata. Checks that the record decodes to itself.
+pub(crate) fn carrying<R: annulus_protocol::Wire + PartialEq + std::fmt::Debug>(record: &R) -> Message {
+    let mut bytes = Vec::new();
+    record.put(&mut bytes);
+    let bytes = Bytes::from(bytes);
+    assert_eq!(
+        R::read(&mut annulus_causality::Reader::new(bytes.clone()), "record").as_ref(),
+        Ok(record)
+    );
+    Message::Propose(bytes)
 }

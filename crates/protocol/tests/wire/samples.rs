@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_causality::{Abridged, Actor, CausalContext, ConflictPolicy, Dot, Instant, Object, Timestamp, Version};
-use annulus_consensus::Ballot;
+use annulus_consensus::log::{Envelope, Step};
 use annulus_coordinator::{
     Answer, BucketConfig, Condition, Durability, Found, KeyEvent, KeyRequest, KeyState, Level, Mode, NewValue, Omit,
     Operation, Options, Seen, Spread,
@@ -11,10 +11,12 @@ use annulus_coordinator::{
 use annulus_membership::{
     Addressee, Advertised, ClusterId, Formation, Gossip, Hello, MemberRecord, Pace, Secret, WallClock, Witnessed,
 };
+use annulus_membership::{Edition, Role};
+use annulus_protocol::Wire;
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind,
-    HintOffer, Inquiry, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay,
-    PeerWrite, Promise, Refusal, RegionLag, RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
+    Asks, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer,
+    Inquiry, Known, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite,
+    Promise, Refusal, RegionLag, RegionReport, RequestId, StreamWant, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Capacity, Key, Member, NodeId, NodeName, PartitionId, Partitions, Placement};
 use bytes::Bytes;
@@ -130,9 +132,10 @@ fn gossip() -> Gossip {
         pace: Pace::Regular,
         advertised: Advertised {
             epoch: 2,
-            topology_fingerprint: 0x1122,
+            edition: EDITION,
             unfinished: 12,
-            buckets_fingerprint: 0x3344,
+            replica: 0x3344,
+            role: Role::Leader(3),
         },
         members_fingerprint: 0x5566,
         members: Some(vec![member_record()]),
@@ -230,6 +233,8 @@ fn forwarded() -> Message {
 
 fn list() -> Message {
     Message::List(PeerList {
+        placement: Placement::anywhere(3),
+        seal: Some(9),
         request: 5,
         deadline: DEADLINE,
         epoch: 9,
@@ -252,8 +257,7 @@ pub(crate) fn messages() -> Vec<Message> {
             consumers_fingerprint: 0x3344,
             is_epoch_confirmed: true,
             is_full: true,
-            access_fingerprint: 0x5566,
-            links_fingerprint: 0x7788,
+            revocations_fingerprint: 0x5566,
             losses: crate::links::LOSSES,
             has_hints: true,
             vouching: annulus_protocol::Vouching {
@@ -269,18 +273,6 @@ pub(crate) fn messages() -> Vec<Message> {
                     bytes: 70_000,
                 }],
             })),
-        },
-        Message::Topology(Bytes::from_static(ENCODED_RING)),
-        Message::Buckets(vec![
-            record(),
-            BucketRecord {
-                config: None,
-                ..record()
-            },
-        ]),
-        Message::Declare {
-            request: 4,
-            record: record(),
         },
         Message::Declared { request: 4 },
         Message::Write(peer_write(Some(NodeId(8)))),
@@ -352,16 +344,6 @@ pub(crate) fn messages() -> Vec<Message> {
         catch_up(),
         caught_up(),
         closing(),
-        Message::Ballot {
-            epoch: 10,
-            ballot: Ballot {
-                round: 3,
-                nonce: 0x1234_5678_9abc_def0,
-            },
-            step: BallotStep::Promised {
-                accepted: Some((Ballot { round: 2, nonce: 300 }, Bytes::from_static(ENCODED_RING))),
-            },
-        },
     ];
     messages.extend(crate::changes::samples(DEADLINE, bucket(), event()));
     messages.extend([
@@ -387,24 +369,10 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Echo { sent: DEADLINE },
         Message::Echoed { sent: DEADLINE },
         Message::ClocksWanted(vec![PARTITION]),
-        Message::Hold {
-            request: 300,
-            bucket: bucket(),
-            rank: RANK,
-        },
-        Message::Release {
-            bucket: bucket(),
-            rank: RANK,
-        },
     ]);
-    messages.extend(crate::access::samples());
     messages.extend(crate::inspect::samples());
     messages.extend(crate::links::samples());
     messages.extend(crate::groups::samples());
-    messages.push(Message::StillHeld {
-        bucket: bucket(),
-        rank: RANK,
-    });
     let placement = Placement::anywhere(3);
     messages.push(Message::Probe {
         request: 6,
@@ -421,13 +389,34 @@ pub(crate) fn messages() -> Vec<Message> {
         clocks: Some(vec![clock]),
     });
     messages.extend(crate::links::cluster_samples());
+    // Commands and metadata consist of these records.
+    let mut records = Vec::new();
+    record().put(&mut records);
+    crate::access::sample().put(&mut records);
+    crate::links::record().put(&mut records);
+    let (from, to, term, step) = (1, 2, 3, Step::Appended(300));
+    messages.extend([
+        Message::Metadata(Bytes::from_static(ENCODED_RING)),
+        Message::Propose(records.into()),
+        Message::Recover(Bytes::from_static(b"command")),
+        Message::Decided {
+            after: EDITION,
+            index: 302,
+            command: Bytes::from_static(b"command"),
+        },
+        Message::Log {
+            generation: 7,
+            envelope: Box::new(Envelope { from, to, term, step }),
+        },
+    ]);
+    messages.extend(crate::access::samples());
     messages
 }
 
-const RANK: annulus_protocol::Rank = annulus_protocol::Rank {
-    placed: 7,
-    version: 300,
-    by: NodeId(2),
+const EDITION: Edition = Edition {
+    generation: 7,
+    index: 300,
+    mark: 9,
 };
 
 fn peer_write(hint_for: Option<NodeId>) -> PeerWrite {

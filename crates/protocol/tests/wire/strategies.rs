@@ -5,16 +5,15 @@ use std::time::Duration;
 use annulus_causality::{
     Abridged, Actor, CausalContext, Change, Count, Dot, Element, Field, Instant, Object, Timestamp, Version,
 };
-use annulus_consensus::Ballot;
 use annulus_coordinator::{
     Answer, BucketConfig, Condition, Durability, Failure, Found, KeyRequest, Level, Mode, NewValue, Operation, Options,
     Outcome, Reply, Seen, Spread, Written,
 };
 use annulus_membership::Witnessed;
 use annulus_protocol::{
-    BallotStep, BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer,
-    Inquiry, Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Promise, Refusal,
-    RequestId, StreamWant, Testimony, Want, WireKey, WriteIdentity,
+    BucketRecord, Caught, CaughtObject, CaughtPart, ClockRange, ClosingStep, Delta, DeltaKind, HintOffer, Inquiry,
+    Message, PartitionClock, PartitionDots, PeerForward, PeerList, PeerRelay, PeerWrite, Promise, Refusal, RequestId,
+    StreamWant, Testimony, Want, WireKey, WriteIdentity,
 };
 use annulus_ring::{Bucket, Key, MAX_PARTITIONS, NodeId, PartitionId, Placement};
 use bytes::Bytes;
@@ -371,7 +370,6 @@ pub(crate) fn failure() -> impl Strategy<Value = Failure> {
         text().prop_map(|bucket| Failure::NoSuchBucket { bucket }),
         text().prop_map(|name| Failure::NoSuchConsumer { name }),
         text().prop_map(|name| Failure::NoSuchAccount { name }),
-        text().prop_map(|name| Failure::AccountConflict { name }),
         text().prop_map(|needed| Failure::Forbidden { needed }),
         text().prop_map(|detail| Failure::Unauthenticated { detail }),
         (text(), text()).prop_map(|(bucket, detail)| Failure::BucketHoldsKeys { bucket, detail }),
@@ -534,9 +532,6 @@ fn data() -> impl Strategy<Value = Message> {
         instant().prop_map(|sent| Message::Echo { sent }),
         instant().prop_map(|sent| Message::Echoed { sent }),
         vec(partition(), 0..3).prop_map(Message::ClocksWanted),
-        (number(), bucket(), rank()).prop_map(|(request, bucket, rank)| Message::Hold { request, bucket, rank }),
-        (bucket(), rank()).prop_map(|(bucket, rank)| Message::Release { bucket, rank }),
-        (bucket(), rank()).prop_map(|(bucket, rank)| Message::StillHeld { bucket, rank }),
         (number(), result(testimony())).prop_map(|(request, result)| Message::WriteDone { request, result }),
         crate::reads::message(),
         vec(hint_offer(), 0..3).prop_map(|offers| Message::HintsWait { offers }),
@@ -560,24 +555,8 @@ fn data() -> impl Strategy<Value = Message> {
         (number(), vec(want(), 0..3)).prop_map(|(request, wants)| Message::CatchUp { request, wants }),
         (number(), vec(caught(), 0..3)).prop_map(|(request, caught)| Message::CaughtUp { request, caught }),
         (number(), number(), closing_step()).prop_map(|(below, ballot, step)| Message::Closing { below, ballot, step }),
-        (number(), ballot(), ballot_step()).prop_map(|(epoch, ballot, step)| Message::Ballot { epoch, ballot, step }),
     ]
     .boxed()
-}
-
-fn ballot() -> impl Strategy<Value = Ballot> {
-    (number(), any::<u64>()).prop_map(|(round, nonce)| Ballot { round, nonce })
-}
-
-fn ballot_step() -> impl Strategy<Value = BallotStep> {
-    prop_oneof![
-        Just(BallotStep::Prepare),
-        bytes(64).prop_map(|topology| BallotStep::Accept { topology }),
-        option::of((ballot(), bytes(64))).prop_map(|accepted| BallotStep::Promised { accepted }),
-        Just(BallotStep::Accepted),
-        Just(BallotStep::Forgotten),
-        ballot().prop_map(|promised| BallotStep::Refused { promised }),
-    ]
 }
 
 fn identity() -> impl Strategy<Value = WriteIdentity> {
@@ -643,6 +622,8 @@ fn requests() -> impl Strategy<Value = Message> {
         )
             .prop_map(
                 |(request, deadline, epoch, bucket, prefix, start, limit, is_strict)| Message::List(PeerList {
+                    placement: annulus_ring::Placement::anywhere(2),
+                    seal: is_strict.then_some(epoch),
                     request,
                     deadline,
                     epoch,
@@ -686,12 +667,4 @@ fn closing_step() -> impl Strategy<Value = ClosingStep> {
 
 pub(crate) fn message() -> impl Strategy<Value = Message> {
     prop_oneof![data(), requests(), crate::members::message(), crate::groups::message()]
-}
-
-fn rank() -> impl Strategy<Value = annulus_protocol::Rank> {
-    (number(), number(), number()).prop_map(|(placed, version, by)| annulus_protocol::Rank {
-        placed,
-        version,
-        by: NodeId(by),
-    })
 }

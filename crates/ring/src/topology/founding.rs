@@ -58,14 +58,8 @@ impl Topology {
     /// The same topology in the next epoch.
     #[must_use]
     pub fn next_epoch(&self) -> Topology {
-        self.founding(BTreeMap::new())
-    }
-
-    /// The next topology, with these groups and the same ring.
-    #[must_use]
-    pub fn founding(&self, groups: BTreeMap<Group, Founding>) -> Topology {
         let epoch = self.epoch + 1;
-        Topology { epoch, ..self.clone() }.with_groups(groups)
+        Topology { epoch, ..self.clone() }
     }
 
     /// The same topology, in which these placements are not founded.

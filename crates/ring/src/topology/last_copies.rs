@@ -1,12 +1,4 @@
-//! Says when the end of a change could delete the last copies of a partition.
-//!
-//! A node proposes the end only when all members have finished their work. But once a voter has accepted it, a later proposer must propose it
-//! again. By then, an owner that stays may have lost its disk.
-//!
-//! **The rule.** Owners delete their copies of a partition only if the owners that stay report that they have nothing left to copy. One finished owner is not
-//! enough. It may miss a later write, and the other owner that stays may then lose its disk.
-
-use std::collections::BTreeSet;
+//! Says which owners must check their records before a change ends, and the other owners delete their copies.
 
 use super::{RingChange, Stage, Topology};
 use crate::member::NodeId;
@@ -34,35 +26,5 @@ impl Topology {
         // A strong bucket's writes are on a majority.
         let may_be_alone = staying.len() == 1 || (self.gives_back() && !is_strong);
         staying.contains(&node) && !leaving.is_empty() && may_be_alone
-    }
-
-    /// The owners that `next` must wait for, if the members in `done` have finished their work. Empty unless `next` ends the change.
-    ///
-    /// Once one owner that stays has finished, the end skips lost and [`absent`](Topology::goes_on_without) owners, and all others if the change
-    /// [gives back](Topology::gives_back).
-    pub fn awaited_to_end(
-        &self,
-        next: &Topology,
-        done: &BTreeSet<NodeId>,
-        absent: &BTreeSet<NodeId>,
-    ) -> BTreeSet<NodeId> {
-        let is_excused = |owner: &NodeId| self.gives_back() || absent.contains(owner) || self.is_lost(*owner);
-        let mut awaited = BTreeSet::new();
-        if next.change.is_some() {
-            return awaited;
-        }
-        // Placements that seem unused count too: this node may have missed a declaration.
-        for placement in self.ring.placements() {
-            for partition in self.ring.partitions().ids(placement) {
-                let staying = next.holders(partition);
-                let loses_copies = self.holders(partition).iter().any(|holder| !staying.contains(holder));
-                if loses_copies {
-                    let any_done = staying.iter().any(|owner| done.contains(owner));
-                    let is_skipped = |owner: &NodeId| done.contains(owner) || (any_done && is_excused(owner));
-                    awaited.extend(staying.into_iter().filter(|owner| !is_skipped(owner)));
-                }
-            }
-        }
-        awaited
     }
 }

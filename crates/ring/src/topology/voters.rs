@@ -1,4 +1,4 @@
-//! Chooses the members that decide the next topology.
+//! Chooses the members that decide changes of the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,18 @@ use super::Topology;
 use crate::member::{Member, NodeId};
 use crate::ring::Ring;
 
-/// Each new topology needs a majority of the voters. More voters would only make that slower.
+/// Each change needs a majority of the voters. More voters would only make that slower.
 const MAX_VOTERS: usize = 7;
 /// The same if copies live in given regions. With three regions of three nodes, the ring can change while one region and one more node are down.
 const MAX_VOTERS_IN_REGIONS: usize = 15;
 
 impl Topology {
-    /// The nodes that decide the next topology. They are spread over zones and machines. If possible, every machine has less than half of them.
+    /// The nodes that should vote, among the members of the ring that answers reads. They are spread over zones and machines. If possible, every machine has less than half of them.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let present = |ring: &Ring| ring.members().iter().any(|member| !self.is_lost(member.id()));
         // If all old members are lost, the new ones decide.
-        let ring = self.rings().find(|ring| present(ring)).unwrap_or(&self.ring);
+        let mut rings = [self.ring()].into_iter().chain(self.rings());
+        let ring = rings.find(|ring| present(ring)).unwrap_or(&self.ring);
         let survive_a_machine = |voters: &BTreeSet<NodeId>| {
             let fullest = ring.fullest_machine(voters.iter().copied());
             fullest.is_none_or(|(_, there)| 2 * there < voters.len())
@@ -53,24 +54,14 @@ impl Topology {
             })
             .collect();
         ranked.order();
-        // Votes on the next topology may be stored, so the voters of a given topology must never change.
-        let most = if self.ring.regional().is_empty() && self.ring.pin().is_empty() {
-            MAX_VOTERS
-        } else {
-            // With an even number in two regions, neither region alone could change the ring.
-            let is_even = ranked.len().is_multiple_of(2) && ranked.len() > 2;
-            let most = MAX_VOTERS_IN_REGIONS.min(ranked.len() - usize::from(is_even));
-            // The one that is left over is not in a pinned region, if possible.
-            let is_outside = |node| ring.member(node).is_some_and(|member| !ring.pin().allows(member));
-            if let Some(last) = ranked
-                .iter()
-                .rposition(|(_, node)| is_outside(*node))
-                .filter(|_| is_even)
-            {
-                ranked.remove(last);
-            }
-            most
-        };
+        // One voter fewer than an even number tolerates as many faults. And of two equal regions, one can then decide alone.
+        if ranked.len().is_multiple_of(2) && ranked.len() > 2 {
+            let is_outside_pin = |node| ring.member(node).is_some_and(|member| !ring.pin().allows(member));
+            let left_over = ranked.iter().rposition(|(_, node)| is_outside_pin(*node));
+            ranked.remove(left_over.unwrap_or(ranked.len() - 1));
+        }
+        let has_regions = !ring.regional().is_empty() || !ring.pin().is_empty();
+        let most = if has_regions { MAX_VOTERS_IN_REGIONS } else { MAX_VOTERS };
         ranked.into_iter().take(most).map(|(_, voter)| voter).gather()
     }
 }

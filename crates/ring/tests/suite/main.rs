@@ -11,5 +11,4 @@ mod partition_map;
 mod planner;
 mod regions;
 mod ring;
-mod skipping;
 mod topology;

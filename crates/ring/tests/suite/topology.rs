@@ -7,8 +7,6 @@ use proptest::prelude::*;
 
 use crate::common::*;
 
-const SOME_MOVES: Moves = Moves { copies: 1, bytes: 1 };
-
 fn owners(topology: &Topology, partition: PartitionId) -> (BTreeSet<NodeId>, Vec<BTreeSet<NodeId>>) {
     let partition = topology.ring().partitions().containing(partition);
     let set = |owners: &[NodeId]| owners.iter().copied().collect::<BTreeSet<_>>();
@@ -73,37 +71,6 @@ proptest! {
         }
     }
 
-    /// Members are added, removed, lost and added again, in changes that settle or are cancelled. Some steps skip epochs.
-    #[test]
-    fn prop_a_history_never_conflicts_with_itself(
-        rings in proptest::collection::vec(any_members(), 2..5),
-        steps in proptest::collection::vec((0..9u8, any::<usize>()), 1..40),
-    ) {
-        let mut rings = rings.into_iter().cycle();
-        let first = Topology::first(plan(None, rings.next().unwrap(), partitions(4), 3).unwrap());
-        let mut history = vec![first.clone(), first.next_epoch().skipping(1, &[], 0)];
-        for (step, pick) in steps {
-            let now = history.last().unwrap();
-            let members = Vec::from_iter(now.members());
-            let lost: BTreeSet<NodeId> = members.get(pick % members.len().max(1)).copied().into_iter().collect();
-            let next = match step {
-                0 => now.cancel(),
-                1 => now.cancel_without(&lost),
-                2 | 3 => now.declare_lost(&lost),
-                _ => None,
-            };
-            let next = next.or_else(|| now.advance()).unwrap_or_else(|| {
-                let next = plan(Some(now.ring()), rings.next().unwrap(), partitions(4), 3).unwrap();
-                let lost = members.into_iter().filter(|node| step < 5 && next.member(*node).is_none()).collect();
-                now.begin(next, lost, SOME_MOVES).unwrap()
-            });
-            let next = if pick % 7 == 0 { next.skipping(now.epoch(), &[], 0) } else { next };
-            for earlier in &history {
-                prop_assert!(!earlier.conflicts_with(&next), "epochs {} and {}", earlier.epoch(), next.epoch());
-            }
-            history.push(next);
-        }
-    }
 
     #[test]
     fn prop_random_bytes_are_no_topology_or_a_valid_one(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {

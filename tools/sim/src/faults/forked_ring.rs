@@ -1,4 +1,4 @@
-//! A member is cut off, decides a recovery alone, and dies. An operator declares it lost. After all faults, it returns with the later epoch.
+//! A member is cut off, gives up all others in a recovery, and dies. An operator declares it lost. After all faults, it returns with its own generation.
 //!
 //! The others must keep their ring. The operator then follows `docs/ring.md`, and empties the directory of that node.
 
@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use annulus_api as api;
 use annulus_coordinator::Request;
+use annulus_metadata::{Lineage, Metadata};
 use annulus_node::Node;
 use annulus_ring::Topology;
 
@@ -22,18 +23,38 @@ const DIES_AT: u32 = 5;
 /// How long a node with a conflicting ring runs before the operator empties it.
 const NOTICED_AFTER: Nanos = 15 * SECOND;
 
-/// The rings that the operator has not chosen.
+/// Tells the metadata that the operator has chosen from that of other generations.
 #[derive(Debug, Default)]
 pub(crate) struct Forks {
-    /// Whether a node is deciding one right now.
-    is_deciding: bool,
-    epochs: BTreeSet<u64>,
+    /// The latest lineage that the operator has chosen.
+    pub(crate) chosen: Lineage,
+    /// The node that is asked to recover alone.
+    deciding: Option<usize>,
+    /// The generations that such nodes have begun.
+    generations: BTreeSet<u64>,
     deciders: BTreeSet<usize>,
 }
 
 impl Forks {
-    pub(crate) fn contains(&self, topology: &Topology) -> bool {
-        self.epochs.contains(&topology.epoch())
+    pub(crate) fn contains(&self, metadata: &Metadata) -> bool {
+        self.generations.contains(&metadata.edition().generation) || self.chosen.is_foreign(metadata.edition())
+    }
+
+    /// A node has other metadata. Returns whether the operator's choice is now another generation. `is_gone` says that no node has the former one.
+    pub(crate) fn choose(&mut self, node: usize, lineage: &Lineage, is_gone: impl FnOnce() -> bool) -> bool {
+        let (edition, chosen) = (lineage.edition(), self.chosen.edition());
+        if self.deciding == Some(node) && self.chosen.is_foreign(edition) && lineage.has_ended(chosen.generation) {
+            self.generations.insert(edition.generation);
+            self.deciders.insert(node);
+        }
+        let is_later = lineage.includes(chosen) || lineage.has_ended(chosen.generation);
+        let is_chosen = !self.generations.contains(&edition.generation)
+            && edition.index > 0
+            && (is_later || (chosen.generation != edition.generation && is_gone()));
+        if is_chosen {
+            self.chosen = lineage.clone();
+        }
+        is_chosen && chosen.index > 0 && chosen.generation != edition.generation
     }
 }
 
@@ -74,9 +95,11 @@ impl Fault for ForkedRing {
         let (decider, other) = dice.pair(world);
         match step {
             ..RECOVERS_AT => {}
-            RECOVERS_AT => recover_alone(world, decider, other),
+            RECOVERS_AT => recover_alone(world, decider),
             DIES_AT => {
-                put_down(world, decider, Death::Killed);
+                if world.watch.forks.deciding.take().is_some() {
+                    put_down(world, decider, Death::Killed);
+                }
                 mend(world, connections_of(world, decider));
             }
             // The operator tries again until it works.
@@ -107,51 +130,52 @@ fn losing(world: &World, node: usize) -> api::RingChange {
     }
 }
 
-fn recover_alone(world: &mut World, decider: usize, lost: usize) {
+fn recover_alone(world: &mut World, decider: usize) {
+    world.watch.forks.deciding = Some(decider);
     let process = &world.processes[decider];
     let members = topology_of(world, decider).map(Topology::members).unwrap_or_default();
-    // The decider alone must be no majority of what remains.
     if !process.is_running() || !knows_ring(world, decider) || !members.contains(&process.id) || members.len() < 3 {
         return;
     }
+    let others = (0..world.count()).filter(|node| *node != decider && members.contains(&world.processes[*node].id));
     let spec = api::RingChange {
         recover: true,
-        ..losing(world, lost)
+        lost: others.map(|node| world.name_of(node)).collect(),
+        ..api::RingChange::default()
     };
-    world.watch.forks.is_deciding = true;
     world.operate(decider, Request::ChangeRing(spec));
-    world.watch.forks.is_deciding = false;
+}
+
+/// The decider dies once its generation is on its disk, before it can serve alone.
+pub(crate) fn on_decision(world: &mut World, node: usize) {
+    let forks = &mut world.watch.forks;
+    let edition = world.processes[node]
+        .node
+        .as_ref()
+        .map(|node| node.metadata().edition());
+    let has_gone_on =
+        edition.is_some_and(|edition| forks.generations.contains(&edition.generation) && edition.index > 1);
+    if forks
+        .deciding
+        .take_if(|decider| *decider == node && has_gone_on)
+        .is_some()
+    {
+        put_down(world, node, Death::Killed);
+    }
 }
 
 fn topology_of(world: &World, node: usize) -> Option<&Topology> {
     world.processes[node].node.as_ref().and_then(Node::topology)
 }
 
-/// Whether a node uses a ring that the operator has not chosen. Only nodes that were given up may do so.
-pub(crate) fn note_fork(world: &mut World, node: usize) -> bool {
-    let Some(epoch) = topology_of(world, node).map(Topology::epoch) else {
-        return false;
-    };
-    if world.watch.forks.is_deciding && epoch > world.epoch.0 {
-        world.watch.forks.epochs.insert(epoch);
-        world.watch.forks.deciders.insert(node);
-    }
-    let is_fork = world.watch.forks.epochs.contains(&epoch);
-    if is_fork && !world.watch.forks.deciders.contains(&node) && !world.processes[node].is_declared_lost {
-        world.violated("one ring", format!("n{} has taken the ring of a lost node", node + 1));
-    }
-    is_fork
-}
-
-/// Empties the lost nodes whose rings conflict with the chosen one. Returns whether no such ring is left.
+/// Empties the lost nodes of other generations than the chosen one. Returns whether no node of these is left.
 pub(crate) fn empty_forked_nodes(world: &mut World) -> bool {
-    let Some(chosen) = world.stored_topology() else {
-        return true;
+    let is_forked = |node: &usize| {
+        world.processes[*node]
+            .node
+            .as_ref()
+            .is_some_and(|node| world.watch.forks.contains(node.metadata()))
     };
-    // After a restore, such a node is kept out instead. It then tells the operator the same.
-    let is_kept_out = |own: &Topology| world.watch.forks.contains(own) && own.generation() < chosen.generation();
-    let is_forked =
-        |node: &usize| topology_of(world, *node).is_some_and(|own| own.conflicts_with(&chosen) || is_kept_out(own));
     let forked: Vec<usize> = (0..world.count()).filter(is_forked).collect();
     for &node in &forked {
         let process = &world.processes[node];

@@ -1,9 +1,11 @@
-//! A bucket moves to one copy. The voters accept the end of the move, but their answers are lost until an owner has lost its disk. The other
-//! nodes must not delete the last copies, whatever the operator asks for then.
+//! A bucket moves to one copy. The voters store the end of the move, but their answers are lost until an owner has lost its disk. Only the keys that were
+//! handed over to that owner may be lost, whatever the operator asks for then.
 
 use annulus_api as api;
+use annulus_consensus::log::Step;
 use annulus_coordinator::{BucketPatch, Patch, Request};
-use annulus_protocol::{BallotStep, Message};
+use annulus_metadata::Command;
+use annulus_protocol::Message;
 use annulus_ring::Topology;
 
 use super::moved_bucket::{any_movable, topology};
@@ -101,13 +103,26 @@ fn wish(world: &World, owner: usize, asked: usize, dice: &mut Dice) -> Option<Re
 
 /// Whether this fault loses a message to a node.
 pub(crate) fn withholds(world: &World, to: usize, message: &Message) -> bool {
-    let is_acceptance = matches!(
-        message,
-        Message::Ballot {
-            step: BallotStep::Accepted,
-            ..
-        }
-    );
+    let is_acceptance = matches!(message, Message::Log { envelope, .. } if matches!(envelope.step, Step::Appended(_)));
     let would_end = |topology: &Topology| topology.advance().is_some_and(|next| next.change().is_none());
     world.delayed_ends > 0 && is_acceptance && topology(world, to).is_some_and(would_end)
+}
+
+/// The epoch of the end of a change, if this message proposes one.
+pub(crate) fn end_in(message: &Message) -> Option<u64> {
+    let Message::Log { envelope, .. } = message else {
+        return None;
+    };
+    let Step::Append { entries, .. } = &envelope.step else {
+        return None;
+    };
+    let mut commands = entries
+        .iter()
+        .filter_map(|entry| Command::decode(entry.data.clone()).ok());
+    commands.find_map(|command| {
+        command
+            .ring()
+            .filter(|next| command.by.is_none() && next.change().is_none())
+            .map(Topology::epoch)
+    })
 }

@@ -1,9 +1,9 @@
-//! An operator declares a node lost, but only the proposer accepts that. The node returns, and is then cut off and takes writes. Neither the
-//! old proposal nor the old vote may give it up.
+//! An operator declares a node lost, but the request does not reach the leader. The node returns, and is then cut off and takes writes. The old request
+//! must not give it up.
 
 use annulus_api as api;
 use annulus_coordinator::Request;
-use annulus_protocol::{BallotStep, Message};
+use annulus_protocol::Message;
 
 use super::{Dice, Fault, Weakens, connections_of, cut, mend, put_down, put_up};
 use crate::queue::{Nanos, SECOND};
@@ -89,14 +89,5 @@ fn hears(world: &World, node: usize, other: usize) -> bool {
 
 /// Whether this fault loses a message from a node.
 pub(crate) fn withholds(world: &World, from: usize, message: &Message) -> bool {
-    let Message::Ballot { step, .. } = message else {
-        return false;
-    };
-    let mut proposed = world.unheard_losses.iter().filter(|(asked, _)| *asked == from);
-    proposed.any(|&(_, lost)| match step {
-        BallotStep::Accept { .. } => true,
-        // Otherwise the proposer would replace its vote.
-        BallotStep::Prepare => world.processes[lost].node.is_some(),
-        _ => false,
-    })
+    matches!(message, Message::Propose(_)) && world.unheard_losses.iter().any(|(asked, _)| *asked == from)
 }

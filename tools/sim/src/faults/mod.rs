@@ -41,6 +41,7 @@ mod pause;
 mod power_loss;
 mod questions;
 mod read_error;
+pub(crate) mod redeclared;
 mod region_away;
 mod reset;
 mod reshaped;
@@ -136,7 +137,7 @@ pub(crate) trait Fault: Sync {
     fn end(&self, _world: &mut World, _dice: Dice) {}
 }
 
-pub(crate) const ALL: [&dyn Fault; 63] = [
+pub(crate) const ALL: [&dyn Fault; 64] = [
     &administrators::Administrators,
     &astray::Astray,
     &bit_rot::BitRot,
@@ -183,6 +184,7 @@ pub(crate) const ALL: [&dyn Fault; 63] = [
     &power_loss::PowerLoss,
     &questions::Questions,
     &read_error::ReadError,
+    &redeclared::Redeclared,
     &region_away::RegionAway,
     &reshaped::RENAMED_REGION,
     &other_options::REPLACEMENT,
@@ -203,6 +205,7 @@ pub(crate) const ALL: [&dyn Fault; 63] = [
 ];
 
 /// The random choices of one fault.
+#[derive(Debug)]
 pub(crate) struct Dice(StdRng);
 
 impl Dice {

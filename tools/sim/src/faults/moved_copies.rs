@@ -1,7 +1,5 @@
 //! An operator declares other regions for the copies of a bucket that is in use.
 
-use annulus_coordinator::Request;
-
 use super::{Dice, Fault};
 use crate::plan::regions::PlacedBucket;
 use crate::world::World;
@@ -38,6 +36,6 @@ impl Fault for MovedCopies {
             moved.home = moved.home.filter(|home| moved.copies[*home] > 0);
         }
         let spec = moved.spec_with(&world.region_names(asked));
-        world.operate(asked, Request::DeclareBucket(moved.bucket(), spec));
+        world.operate(asked, crate::asks::declare(moved.bucket(), spec));
     }
 }

@@ -34,7 +34,7 @@ impl Run<'_> {
                 consistency: (cluster == ORIGINAL && rng.random()).then_some(Consistency::Strong),
                 ..BucketSpec::default()
             };
-            self.insist(cluster, &Request::DeclareBucket(named(TALLY.0), spec))?;
+            self.insist(cluster, &crate::asks::declare(named(TALLY.0), spec))?;
         }
         for source in [ORIGINAL, IMPORTER] {
             self.insist(HUB, &link(source, TALLY.0, Some(false)))?;

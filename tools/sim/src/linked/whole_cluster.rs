@@ -45,7 +45,7 @@ impl Run<'_> {
             consistency: Some(Consistency::Strong),
             ..BucketSpec::default()
         };
-        self.insist(0, &Request::DeclareBucket(named(LOCKS.0), strong))?;
+        self.insist(0, &crate::asks::declare(named(LOCKS.0), strong))?;
         let lock = clients::any_write(LOCKS.1);
         self.insist(0, &clients::request((LOCKS, 0), lock, Options::default()))?;
         self.check_eventually(INCOMPLETE, |run| {

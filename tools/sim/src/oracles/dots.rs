@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_causality::Dot;
+use annulus_coordinator::{Failure, Operation};
+use annulus_protocol::Message;
 use annulus_protocol::{Delta, WireKey};
 use annulus_ring::{Layout, Placement};
 use annulus_storage::MAX_COUNTER;
@@ -26,6 +28,10 @@ pub(crate) struct Dots {
     seen: BTreeMap<(Placement, Dot), Vec<Sent>>,
     /// By how often their partitions were divided.
     layouts: BTreeMap<u8, Layout>,
+    /// The number of each forwarded write, by the number of its request.
+    forwarded: BTreeMap<u64, u64>,
+    /// The writes that their coordinator has stored, and has asked to make again. A key's only owner sends no delta that would show this.
+    contended: BTreeSet<u64>,
 }
 
 impl Dots {
@@ -38,7 +44,26 @@ impl Dots {
         let mut values = BTreeSet::new();
         let sent = self.seen.values().flatten();
         let again = sent.filter(|sent| !values.insert((&sent.at.bucket, &sent.at.key, sent.number)));
-        again.map(|sent| sent.number).collect()
+        again
+            .map(|sent| sent.number)
+            .chain(self.contended.iter().copied())
+            .collect()
+    }
+
+    pub(crate) fn note_forwarding(&mut self, message: &Message) {
+        match message {
+            Message::Forward(forward) => {
+                if let Operation::Write { value: Some(new), .. } = &forward.request.operation {
+                    self.forwarded.insert(forward.id.number, read_value(&new.value));
+                }
+            }
+            Message::Forwarded {
+                number,
+                reply: Some(Err(Failure::Contended { .. })),
+                ..
+            } => self.contended.extend(self.forwarded.get(number)),
+            _ => {}
+        }
     }
 
     /// # Errors

@@ -3,8 +3,10 @@
 pub(crate) mod access;
 pub(crate) mod bounds;
 pub(crate) mod clocks;
+pub(crate) mod declarations;
 pub(crate) mod dots;
 pub(crate) mod durable;
+pub(crate) mod editions;
 pub(crate) mod epochs;
 pub(crate) mod expired;
 pub(crate) mod explanations;
@@ -39,6 +41,8 @@ pub(crate) struct Watch {
     pub(crate) dots: dots::Dots,
     pub(crate) epochs: epochs::Epochs,
     pub(crate) forks: crate::faults::forked_ring::Forks,
+    pub(crate) editions: editions::Editions,
+    pub(crate) declarations: declarations::Declarations,
     pub(crate) cross_region: regions::CrossRegionWrites,
     pub(crate) noted_hints: hints::Noted,
     pub(crate) moves: moves::Moves,
@@ -66,6 +70,8 @@ impl Watch {
             dots: dots::Dots::default(),
             epochs: epochs::Epochs::default(),
             forks: Default::default(),
+            editions: Default::default(),
+            declarations: Default::default(),
             cross_region: regions::CrossRegionWrites::default(),
             noted_hints: hints::Noted::default(),
             moves: moves::Moves::default(),
@@ -76,6 +82,7 @@ impl Watch {
     }
 
     pub(crate) fn message(&mut self, message: &Message) {
+        self.dots.note_forwarding(message);
         let seen = match message {
             Message::Write(PeerWrite { delta, .. })
             | Message::Relay(PeerRelay {
@@ -83,10 +90,6 @@ impl Watch {
                 ..
             })
             | Message::Hint { delta, .. } => self.dots.delta(delta).map_err(|detail| ("one dot, one write", detail)),
-            Message::Topology(bytes) => self
-                .epochs
-                .topology(bytes)
-                .map_err(|detail| ("one epoch, one topology", detail)),
             _ => Ok(()),
         };
         if let Err((promise, detail)) = seen {

@@ -27,7 +27,7 @@ impl Moves {
     /// The first declaration of a bucket, unless it names a shape.
     pub(crate) fn declaration_of(&self, bucket: &Bucket) -> Option<Request> {
         let spec = self.declared.get(bucket)?;
-        Some(Request::DeclareBucket(bucket.clone(), spec.clone()))
+        Some(crate::asks::declare(bucket.clone(), spec.clone()))
     }
 
     pub(crate) fn note_move(&mut self, request: &Request) {

@@ -34,7 +34,7 @@ impl Strong {
         self.ask(
             world,
             node,
-            Request::DeclareBucket(wire::bucket(name), spec),
+            crate::asks::declare(wire::bucket(name), spec),
             Due::Declare(name),
         );
     }

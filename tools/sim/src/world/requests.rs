@@ -40,6 +40,7 @@ impl World {
             Some(place) => {
                 self.waiting.swap_remove(place);
                 self.watch.revocations.on_reply(id.0, &reply);
+                self.watch.declarations.on_reply(id.0, &reply);
                 self.trace.replied(self.now, node, id.0, &reply);
                 self.answers.push(Answered {
                     client: id.0,

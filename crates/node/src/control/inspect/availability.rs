@@ -45,7 +45,7 @@ impl Tallies {
 enum Refusal {
     Standby,
     KeysLeftOut,
-    Declaring { refuses_reads: bool },
+    Sealed,
 }
 
 /// Buckets whose requests fare alike.
@@ -162,9 +162,8 @@ fn kinds(cluster: &Cluster, catalog: &Catalog) -> Vec<Kind> {
     for (bucket, config) in &buckets {
         let refusal = if catalog.check_has_keys(bucket).is_err() {
             Some(Refusal::KeysLeftOut)
-        } else if catalog.is_held(bucket) && !config.placement.is_strong() {
-            let refuses_reads = catalog.check_may_read(cluster, bucket).is_err();
-            Some(Refusal::Declaring { refuses_reads })
+        } else if catalog.seal_of(bucket).is_some() {
+            Some(Refusal::Sealed)
         } else {
             links.check_no_standby(bucket).is_err().then_some(Refusal::Standby)
         };
@@ -287,9 +286,9 @@ pub(super) fn availability(
     let topology = cluster.topology()?;
     let (state, mut caveats) = state(control, topology, reports);
     let regions: BTreeSet<&str> = state.serving.iter().map(|node| cluster.region_of(*node)).gather();
-    if tallies.topology != cluster.topology_fingerprint() || tallies.state != state {
+    if tallies.topology != cluster.epoch() || tallies.state != state {
         *tallies = Tallies {
-            topology: cluster.topology_fingerprint(),
+            topology: cluster.epoch(),
             state,
             known: Vec::new(),
         };
@@ -318,8 +317,7 @@ pub(super) fn availability(
                 .filter(|region| fails(tallies.of(topology, kind.rules, region)));
             failing_regions.extend(failing.map(|region| (*region).to_owned()));
         }
-        let refuses_reads = Some(Refusal::Declaring { refuses_reads: true });
-        if !reads || [Some(Refusal::KeysLeftOut), refuses_reads].contains(&kind.refusal) {
+        if !reads || [Some(Refusal::KeysLeftOut), Some(Refusal::Sealed)].contains(&kind.refusal) {
             (tally.unreadable, tally.below_quorum) = (tally.partitions, 0);
         }
         if own_failure.is_some() || kind.refusal.is_some() {
@@ -405,7 +403,7 @@ fn describe(mut kind: Kind, tally: Tally, failing_regions: Vec<String>) -> api::
     match kind.refusal {
         Some(Refusal::Standby) => facts.push("a standby takes no writes".to_owned()),
         Some(Refusal::KeysLeftOut) => facts.push("writes fail, because a promotion has left out the keys".to_owned()),
-        Some(Refusal::Declaring { .. }) => facts.push("writes fail until a declaration has finished".to_owned()),
+        Some(Refusal::Sealed) => facts.push("requests fail until a declaration has finished".to_owned()),
         None if tally.unwritable > 0 => facts.push(format!("writes fail for {}", keys(tally.unwritable))),
         None => {}
     }

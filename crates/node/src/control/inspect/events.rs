@@ -1,14 +1,14 @@
-//! Lists what this node has seen happen in the cluster. The list is bounded, lives in memory, and causes no messages.
-//!
-//! Membership reports the nodes that come and go. Everything else is found by comparing the state with that of a second ago.
+//! Lists what has happened in the cluster. The metadata has the last decisions. This node adds what only it has seen since its start: nodes that come and
+//! go, full disks, and elections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use annulus_coordinator::{ClusterEvent, EventsView, LinkRole};
+use annulus_coordinator::{ClusterEvent, EventsView};
 use annulus_membership::Liveness;
 use annulus_ring::{Group, NodeId, Topology};
 use annulus_sorting::{Gather as _, Order as _};
 
+use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::control::Control;
@@ -24,54 +24,33 @@ pub(crate) struct Events {
     events: VecDeque<ClusterEvent>,
     /// What was listed last about each peer.
     liveness: BTreeMap<NodeId, Liveness>,
-    /// `None` before the first look.
-    seen: Option<Seen>,
+    /// The members whose disks were full at the last look. `None` before the first one.
+    full: Option<BTreeSet<NodeId>>,
     /// The last known leader of each group.
     leaders: BTreeMap<Group, NodeId>,
     /// The groups of the last election that was listed.
     elected: BTreeSet<Group>,
 }
 
-#[derive(Debug, Default)]
-struct Seen {
-    /// 0 without a ring.
-    epoch: u64,
-    members: BTreeSet<String>,
-    /// The change in progress.
-    change: Option<u64>,
-    /// The latest change that has ended.
-    ended: Option<u64>,
-    full: BTreeSet<String>,
-    links: BTreeMap<String, LinkRole>,
-}
-
-impl Seen {
-    fn now(control: &Control<'_>) -> Seen {
-        let cluster = &*control.cluster;
-        let records = control.catalog.links().records().iter();
-        let links = records.filter_map(|record| Some((record.name.to_string(), record.link.as_ref()?.role)));
-        let mut seen = Seen {
-            links: links.gather(),
-            ..Seen::default()
-        };
-        if let Some(topology) = cluster.topology() {
-            let members = topology.ring().members().iter();
-            let full = (members.clone()).filter(|member| !cluster.has_disk_space(member.id(), Stores::Values));
-            seen.epoch = topology.epoch();
-            seen.members = members.map(|member| member.name.to_string()).gather();
-            seen.change = topology.change().map(|change| change.id);
-            seen.ended = topology.past().last().map(|past| past.id);
-            seen.full = full.map(|member| member.name.to_string()).gather();
-        }
-        seen
-    }
-}
-
 impl Events {
-    pub(crate) fn view(&self, cluster: &Cluster) -> EventsView {
+    pub(crate) fn view(&self, cluster: &Cluster, catalog: &Catalog) -> EventsView {
+        let decided = catalog.metadata().events().map(|(time_ms, event)| ClusterEvent {
+            time_ms,
+            kind: event.kind.clone(),
+            nodes: event.nodes.clone(),
+            what: event.what.clone(),
+        });
+        // Each list keeps its own order, whatever the clocks have said.
+        let (mut decided, mut seen) = (decided.peekable(), self.events.iter().cloned().peekable());
+        let latest = || {
+            let seen_ms = seen.peek().map(|event| event.time_ms);
+            decided
+                .next_if(|event| Some(event.time_ms) >= seen_ms)
+                .or_else(|| seen.next())
+        };
         EventsView {
             node: cluster.settings().name.to_string(),
-            events: self.events.iter().cloned().collect(),
+            events: std::iter::from_fn(latest).take(MAX_EVENTS).collect(),
         }
     }
 
@@ -79,7 +58,7 @@ impl Events {
         self.events.truncate(MAX_EVENTS - 1);
         self.events.push_front(ClusterEvent {
             time_ms: cluster.wall_millis(),
-            kind,
+            kind: kind.to_owned(),
             nodes,
             what,
         });
@@ -101,87 +80,30 @@ impl Events {
     /// Call this about once a second.
     pub(super) fn look(&mut self, control: &Control<'_>) {
         let cluster = &*control.cluster;
-        let now = Seen::now(control);
-        if let Some(before) = self.seen.take() {
-            self.compare(cluster, &before, &now);
+        let members = cluster.topology().map(Topology::members).unwrap_or_default();
+        let full: BTreeSet<NodeId> = members
+            .iter()
+            .copied()
+            .filter(|node| !cluster.has_disk_space(*node, Stores::Values))
+            .gather();
+        if let Some(before) = self.full.replace(full.clone()) {
+            for node in full.symmetric_difference(&before).filter(|node| members.contains(node)) {
+                let (kind, what) = if full.contains(node) {
+                    ("disk-full", "is full")
+                } else {
+                    ("disk-free", "has free space again")
+                };
+                let name = cluster.name_of(*node);
+                self.add(cluster, kind, vec![name.clone()], format!("The disk of {name} {what}."));
+            }
         } else {
             let name = cluster.settings().name.to_string();
-            let what = format!("{name} has started. It does not know earlier events.");
+            let what = format!("{name} has started. Of earlier events, it knows only what the cluster has decided.");
             self.add(cluster, "node-started", vec![name], what);
         }
-        self.seen = Some(now);
         self.liveness
             .retain(|node, _| cluster.membership().record(*node).is_some());
         self.look_at_leaders(control);
-    }
-
-    fn compare(&mut self, cluster: &Cluster, before: &Seen, now: &Seen) {
-        if let Some(topology) = cluster.topology().filter(|_| before.epoch != now.epoch) {
-            self.compare_rings(cluster, topology, before, now);
-        }
-        for name in now.full.difference(&before.full) {
-            let what = format!("The disk of {name} is full.");
-            self.add(cluster, "disk-full", vec![name.clone()], what);
-        }
-        for name in before.full.difference(&now.full) {
-            if now.members.contains(name) {
-                let what = format!("The disk of {name} has free space again.");
-                self.add(cluster, "disk-free", vec![name.clone()], what);
-            }
-        }
-        let names: BTreeSet<&String> = before.links.keys().chain(now.links.keys()).gather();
-        for name in names {
-            let (kind, what) = match (before.links.get(name), now.links.get(name)) {
-                (before, now) if before == now => continue,
-                (_, None) => ("link-removed", "was removed"),
-                (_, Some(LinkRole::Promoted)) => ("link-promoted", "was promoted, so its buckets take writes"),
-                (_, Some(LinkRole::Standby)) => {
-                    ("link-standby", "has made its buckets a standby, so they take no writes")
-                }
-                (_, Some(LinkRole::Active)) => ("link-active", "follows its source, and its buckets take writes"),
-            };
-            self.add(cluster, kind, Vec::new(), format!("Link {name} {what}."));
-        }
-    }
-
-    fn compare_rings(&mut self, cluster: &Cluster, topology: &Topology, before: &Seen, now: &Seen) {
-        if before.epoch == 0 {
-            let what = format!(
-                "The cluster has a ring of {}.",
-                counted(now.members.len() as u64, "node")
-            );
-            return self.add(cluster, "ring-known", Vec::new(), what);
-        }
-        for (kind, verb, from, to) in [
-            ("node-added", "Joined", before, now),
-            ("node-removed", "Left", now, before),
-        ] {
-            let nodes: Vec<String> = to.members.difference(&from.members).cloned().collect();
-            if !nodes.is_empty() {
-                let what = format!("{verb} the ring: {}.", and(&nodes));
-                self.add(cluster, kind, nodes, what);
-            }
-        }
-        for past in topology.past().iter().filter(|past| Some(past.id) > before.ended) {
-            let (kind, what) = if past.is_cancelled {
-                ("ring-change-cancelled", "was cancelled")
-            } else {
-                ("ring-change-finished", "has finished")
-            };
-            self.add(
-                cluster,
-                kind,
-                Vec::new(),
-                format!("Change {} of the ring {what}.", past.id),
-            );
-        }
-        if let Some(change) = topology.change().filter(|_| before.change != now.change) {
-            let what = format!(
-                "Change {} of the ring has begun. Copies to move: {}.",
-                change.id, change.moves.copies
-            );
-            self.add(cluster, "ring-change-begun", Vec::new(), what);
-        }
     }
 
     fn look_at_leaders(&mut self, control: &Control<'_>) {

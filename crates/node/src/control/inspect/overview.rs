@@ -162,8 +162,7 @@ impl Overviews {
                 .chain(clock_warning(cluster))
                 .chain(disk_warning(control))
                 .chain(control.store.file_warning())
-                .chain(cluster.kept_out_warnings())
-                .chain(cluster.fork_warning())
+                .chain(cluster.warnings_of_strangers())
                 .collect(),
             copies: own_copies(control),
         }
@@ -212,7 +211,7 @@ fn overview(
         unreached: unreached_names(cluster),
         machines: (cluster.topology())
             .map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.final_ring())),
-        lacks_voters: !cluster.reaches_majority_of_voters(),
+        lacks_voters: !cluster.may_decide(),
         replicas: cluster.replicas(),
         nodes_lacking: cluster.topology().map_or(0, |topology| {
             let first = topology.ring().partitions().id(cluster.usual_placement(), 0);

@@ -15,15 +15,17 @@ use annulus_causality::{Instant, Keep};
 use annulus_coordinator::{
     Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };
+use annulus_metadata::Table;
 use annulus_protocol::ClusterProgress;
 use annulus_ring::{Bucket, NodeId};
 
-use self::accounts::copy_accounts;
+use self::accounts::CopiedAccounts;
 use self::declarations::{Declarations, Rule};
 use self::parts::{KnownSource, Parts};
 use crate::catalog::{Catalog, ClusterLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
+use crate::control::changes;
 use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
 use crate::control::links::runner::Runner;
 use crate::control::links::source::{check_identity, pause_after, takeover_pause, url_of};
@@ -61,6 +63,8 @@ pub(super) struct ClusterRunner {
     parts: Parts,
     /// Why some token of the source does not work here.
     account_warning: Option<String>,
+    /// The number of the request that copies accounts.
+    copying_accounts: Option<u64>,
     lacks_consumers: bool,
 }
 
@@ -103,6 +107,7 @@ impl ClusterRunner {
             declarations: Declarations::new(link.role),
             parts: Parts::new(cluster.now()),
             account_warning: None,
+            copying_accounts: None,
             lacks_consumers: false,
             link,
         }
@@ -246,11 +251,22 @@ impl ClusterRunner {
         encounter.check(&mut self.progress.standby_link)
     }
 
-    fn on_inventory(&mut self, tools: &mut Tools<'_>, sent: Now, inventory: Inventory) -> Result<(), String> {
-        let control = &mut tools.control;
+    fn on_inventory(&mut self, tools: &mut Tools<'_>, sent: Now, mut inventory: Inventory) -> Result<(), String> {
         if let Some(accounts) = inventory.accounts.filter(|_| self.link.accounts) {
-            self.account_warning = copy_accounts(control, &self.link.name, accounts)?;
+            let accounts =
+                Table::decode(accounts).map_err(|error| format!("this version cannot read its accounts ({error})"));
+            let accounts = CopiedAccounts(accounts?);
+            self.account_warning = accounts.compare(&mut tools.control, &self.link.name);
+            if !accounts.are_known(&tools.control) {
+                // The source sends them again until they are all decided here.
+                inventory.mark.accounts = None;
+                if self.copying_accounts.is_none() {
+                    let number = *self.copying_accounts.insert(tools.next_number());
+                    changes::begin(&mut tools.control, Requester::Link(number), accounts);
+                }
+            }
         }
+        let control = &mut tools.control;
         let rule = Rule::of(control.catalog, &self.link, &inventory.cluster, &inventory.links);
         self.declarations.set_rule(rule);
         (self.mark, self.progress.source_cluster) = (inventory.mark, Some(inventory.cluster));
@@ -355,6 +371,7 @@ impl Runs for ClusterRunner {
     fn has_requested(&self, number: u64) -> bool {
         self.parts.busy().any(|part| part.has_requested(number))
             || self.declarations.has_requested(number)
+            || self.copying_accounts == Some(number)
             || self.own_buckets == OwnBuckets::Listing(number)
     }
 
@@ -362,6 +379,8 @@ impl Runs for ClusterRunner {
         if self.own_buckets == OwnBuckets::Listing(number) {
             self.on_own_buckets(tools.control.catalog, reply);
             self.add_parts(tools);
+        } else if self.copying_accounts == Some(number) {
+            self.copying_accounts = None;
         } else if self.declarations.has_requested(number) {
             self.declarations.on_reply(tools, number, reply);
             if self.declarations.is_at_rest() {

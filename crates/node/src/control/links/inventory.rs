@@ -10,19 +10,19 @@ use annulus_coordinator::{
     Agreed, Answer, BucketView, Confirmed, Consumer, Failure, Inventory, InventoryRequest, InventoryWish, LinkName,
     LinkState, ListedBucket, Listing, LogEnd, Mark, Part, SharedSettings,
 };
+use annulus_metadata::Record;
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{AccessRecord, ConsumerRecord, Message};
+use annulus_protocol::{ConsumerRecord, Message};
 use annulus_ring::{Bucket, NodeId};
 use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::origins::part_consumer_name;
-use crate::catalog::{Catalog, MAX_PARTS, Record};
+use crate::catalog::{Catalog, MAX_PARTS};
+use crate::control::gossiped::spread;
 use crate::control::list_buckets::{Purpose, list_buckets};
-use crate::control::merging::spread;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::requester::{Requester, TaskId};
-use crate::stored::encoded_all;
 use crate::task::Task;
 
 /// A member that has not answered after this time counts as away.
@@ -142,12 +142,12 @@ fn answer(control: &mut Control<'_>, task: Task<InventoryWork>) {
 }
 
 fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inventory>, Failure> {
-    let (access, since) = (control.catalog.access(), work.since);
+    let (accounts, since) = (control.catalog.accounts(), work.since);
     let mark = Mark {
         logs: work.answers.iter().map(|(node, (end, _))| (*node, *end)).gather(),
         circumstances: circumstances(control),
         declarations: since.declarations,
-        accounts: work.wants_accounts.then(|| access.fingerprint()),
+        accounts: work.wants_accounts.then(|| accounts.fingerprint()),
     };
     let is_comparable = mark.circumstances == since.circumstances && mark.logs.keys().eq(since.logs.keys());
     let changed: Option<Vec<Vec<Bucket>>> = work.answers.into_values().map(|(_, buckets)| buckets).collect();
@@ -157,21 +157,18 @@ fn without_listing(control: &Control<'_>, work: InventoryWork) -> Result<Box<Inv
             .filter(|_| !planted(Mutant::ChangedBucketUnnamed))
             .collect()
     });
-    let accounts = access
-        .iter()
-        .filter(|record| matches!(record, AccessRecord::Account(_)));
     let lacks_accounts = work.wants_accounts && mark.accounts != since.accounts;
     Ok(Box::new(Inventory {
         cluster: control.cluster.formed()?.id.to_string(),
         mark,
         changed,
         listing: None,
-        accounts: lacks_accounts.then(|| encoded_all(accounts, AccessRecord::encode).into()),
+        accounts: lacks_accounts.then(|| accounts.encoded().clone()),
         links: control
             .catalog
             .shown_cluster_links(control.cluster, |source| source == work.receiver)
             .collect(),
-        may_lack_links: control.catalog.may_lack_link_changes(control.cluster),
+        may_lack_links: !control.cluster.is_current(),
         lacks_consumers: work.lacks_consumers,
     }))
 }
@@ -241,7 +238,7 @@ fn store_consumers(
     if confirmed.is_empty() {
         return true;
     }
-    let mut room = MAX_PART_CONSUMERS.saturating_sub(control.catalog.consumers().parts());
+    let mut room = MAX_PART_CONSUMERS.saturating_sub(control.catalog.count_part_consumers());
     let (mut records, mut has_room) = (Vec::new(), true);
     for (bucket, confirmed) in confirmed {
         let name = part_consumer_name(receiver, &bucket, link);

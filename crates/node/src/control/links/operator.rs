@@ -1,21 +1,18 @@
 //! Operators' requests about links, and the records that they make.
 
-use std::collections::BTreeSet;
-
 use annulus_causality::Keep;
 use annulus_coordinator::{
     Answer, Covers, Failure, InventoryRequest, InventoryWish, Link, LinkName, LinkOrder, LinkRequest, LinkRole,
     LinkSpec, LinkTask, Reply, SourceRequest,
 };
+use annulus_metadata::Update;
 use annulus_protocol::{LinkProgress, LinkRecord};
-use annulus_ring::NodeId;
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::declare::version_of_change;
-use crate::control::links::changing::change_link;
+use crate::control::changes::{self, News, Next, Wish};
 use crate::control::links::view::{link_view, link_views, would_empty_bucket};
 use crate::io::{Call, Effect};
 use crate::requester::Requester;
@@ -25,23 +22,52 @@ const MAX_LINKS: usize = 128;
 
 /// How an operator wants a link to change.
 #[derive(Debug)]
-pub(super) enum LinkChange {
+enum LinkChange {
     Put(LinkSpec),
     Promote,
     Order(LinkTask),
     Remove,
 }
 
+#[derive(Debug)]
+struct LinkWish {
+    name: LinkName,
+    change: LinkChange,
+    /// The link, as it was when the wish was planned last.
+    before: Option<Link>,
+}
+
+impl Wish for LinkWish {
+    fn next(&mut self, control: &mut Control<'_>, news: News) -> Result<Next, Failure> {
+        let (name, removes) = (&self.name, matches!(self.change, LinkChange::Remove));
+        if let News::Decided(_, stored) = news {
+            if !removes {
+                return read_link(control, name).map(Next::Answer);
+            }
+            let was_gone = self.before.is_none();
+            if let Some(link) = self.before.take() {
+                leave_source(control, name, link)?;
+            }
+            let unreached = control.cluster.names_outside(&stored);
+            return Ok(Next::Answer(Answer::Unlinked { was_gone, unreached }));
+        }
+        self.before = control.catalog.links().link(name).map(|(_, link)| link.clone());
+        // The client may have missed the first answer, or wants to know whether all nodes have heard by now.
+        if removes && self.before.is_none() {
+            return Ok(Next::Propose(Vec::new()));
+        }
+        let version = control
+            .store
+            .next_version(control.cluster, control.catalog.links().records().get(name));
+        let record = self.change.next_record(control, name.clone(), version)?;
+        Ok(Next::Propose(vec![Update::Link(Box::new(record))]))
+    }
+}
+
 impl LinkChange {
-    /// Applies it to the record that this node knows. See [`version_of_change`] for `asked_at`.
-    pub(super) fn next_record(
-        &self,
-        control: &Control<'_>,
-        name: LinkName,
-        asked_at: u64,
-    ) -> Result<LinkRecord, Failure> {
+    /// Applies it to the present record.
+    fn next_record(&self, control: &Control<'_>, name: LinkName, version: u64) -> Result<LinkRecord, Failure> {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
-        let version = version_of_change(catalog.links().records().get(&name), asked_at);
         let existing = catalog.links().link(&name);
         let mut link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
@@ -55,7 +81,7 @@ impl LinkChange {
                 let order = Some(LinkOrder { version, task: *task });
                 Some(Link { order, ..link })
             }
-            LinkChange::Remove => existing_link(catalog, &name).map(|_| None)?,
+            LinkChange::Remove => None,
         };
         if let Some(link) = &mut link {
             link.role_since = match existing {
@@ -67,8 +93,6 @@ impl LinkChange {
             (Some((known, _)), Some(_)) => known.created,
             _ => version,
         };
-        // Otherwise a node that is cut off would take writes as if it were promoted.
-        cluster.check_majority_is_reachable()?;
         Ok(LinkRecord {
             name,
             version,
@@ -76,20 +100,6 @@ impl LinkChange {
             created,
             link,
         })
-    }
-
-    /// A repair must not drop the writes after a promotion that nobody here knows of. `heard` are the nodes whose records this one has learned.
-    pub(super) fn check_repair_may_drop(&self, cluster: &Cluster, heard: &BTreeSet<NodeId>) -> Result<(), Failure> {
-        if matches!(self, LinkChange::Order(LinkTask::Repair(Keep::Source)))
-            && let Some(region) = cluster.region_mostly_outside(heard)
-        {
-            let reason = format!(
-                "most nodes of region {region} do not answer; they may have promoted the link, and taken writes that this repair would drop; \
-                 start them, or declare them lost with `annulus ring recover`"
-            );
-            return Err(Failure::NotReady { reason });
-        }
-        Ok(())
     }
 }
 
@@ -111,10 +121,11 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
             return control.reply(requester, Ok(Answer::Links(views)));
         }
     };
-    change_link(control, requester, name, change);
+    let before = None;
+    changes::begin(control, requester, LinkWish { name, change, before });
 }
 
-pub(super) fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
+fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
     let view = link_view(control.cluster, control.catalog, control.store, name);
     let view = view.ok_or_else(|| Failure::NoSuchLink { name: name.to_string() })?;
     Ok(Answer::Link(Box::new(view)))
@@ -217,8 +228,7 @@ fn check_order(control: &Control<'_>, name: &LinkName, task: LinkTask) -> Result
 }
 
 /// Asks the source to remove the link's consumers.
-pub(super) fn leave_source(control: &mut Control<'_>, name: &LinkName) -> Result<(), Failure> {
-    let link = existing_link(control.catalog, name)?.1.clone();
+fn leave_source(control: &mut Control<'_>, name: &LinkName, link: Link) -> Result<(), Failure> {
     let receiver = control.cluster.formed()?.id.to_string();
     let leave = match &link.covers {
         Covers::Bucket { bucket, .. } => SourceRequest::Leave(consumer_name(&receiver, bucket, name)),

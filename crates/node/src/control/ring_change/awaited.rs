@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -24,25 +24,14 @@ pub(super) fn awaited(cluster: &Cluster, store: &Store) -> BTreeSet<NodeId> {
     }
 }
 
-/// The owners without which `next` must not be decided now, because it would delete the last copies. See [`Topology::awaited_to_end`].
-pub(super) fn awaited_to_end(cluster: &Cluster, store: &Store, next: &Topology) -> BTreeSet<NodeId> {
-    let Some(topology) = cluster.topology().filter(|_| !planted(Mutant::EndedWithoutOwner)) else {
-        return BTreeSet::new();
-    };
-    let mut done = topology.members();
-    done.retain(|member| unfinished_at(cluster, store, *member) == Some(0));
-    topology.awaited_to_end(next, &done, cluster.absent())
-}
-
 /// How many partitions a member must still copy, and how many hints it must deliver. `None` if it cannot be reached, or has stored another epoch.
 pub(super) fn unfinished_at(cluster: &Cluster, store: &Store, member: NodeId) -> Option<u64> {
-    if member == cluster.me() {
-        (cluster.durable_topology().epoch == cluster.epoch()).then(|| store.unfinished(cluster))
+    let said = cluster
+        .advertised(member)
+        .filter(|said| said.epoch == cluster.epoch())?;
+    Some(if member == cluster.me() {
+        store.unfinished(cluster)
     } else {
-        // A later epoch may belong to a fork.
-        let advertised = cluster
-            .advertised_now(member)
-            .filter(|said| said.epoch == cluster.epoch());
-        advertised.map(|said| said.unfinished)
-    }
+        said.unfinished
+    })
 }

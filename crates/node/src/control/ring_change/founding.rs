@@ -3,46 +3,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
-use annulus_coordinator::{Failure, Outcome};
+use annulus_coordinator::Failure;
 use annulus_ring::{Founder, Founding, Group, NodeId, Placement, Topology};
 use annulus_sorting::Gather as _;
 
-use super::plan::{describe_plan, plan_without_recovery_warning};
+use super::plan::{describe_plan, plan_with_any_members};
 use crate::cluster::Cluster;
 use crate::control::Control;
 
-/// The topology in which a strong placement has its groups. `None` while a change of the ring is in progress.
-pub(super) fn plan_founding(cluster: &Cluster, placement: Placement) -> Result<Option<Topology>, Failure> {
-    let topology = &cluster.formed()?.topology;
-    if cluster.members_if_all_reachable().is_none() {
-        let reachable = cluster.count_members(|member| cluster.is_reachable(member));
-        return Err(cluster.too_few_members(cluster.member_count(), reachable, Outcome::None));
-    }
-    if topology.change().is_some() && !topology.has_taken_effect() {
-        return Ok(None);
-    }
+/// `next` with the groups of a strong placement. No data may be moving in it.
+pub(super) fn with_new_groups(cluster: &Cluster, next: Topology, placement: Placement) -> Result<Topology, Failure> {
     let step = 256 / usize::from(cluster.settings().strong_groups.clamp(1, 256));
     let groups = (0..=u8::MAX).step_by(step).map(|index| Group { placement, index });
-    let founded = |group| {
-        let founders = cluster
-            .owners_of_group(group)
-            .iter()
-            .map(|owner| founder(cluster, *owner))
-            .collect();
-        (
-            group,
-            Founding {
-                generation: cluster.wall_millis(),
-                is_repeated: false,
-                founders,
-            },
-        )
+    let founded = |group: Group| {
+        let owners = next.preference_list(group.partition(next.ring().partitions())).owners;
+        let founding = Founding {
+            generation: cluster.wall_millis(),
+            is_repeated: false,
+            founders: owners.iter().map(|owner| founder(cluster, *owner)).collect(),
+        };
+        (group, founding)
     };
     let groups: BTreeMap<Group, Founding> = groups.map(founded).gather();
     if groups.values().any(|founding| founding.founders.is_empty()) {
         return Err(cluster.no_owners(placement));
     }
-    Ok(Some(topology.founding(groups)))
+    Ok(next.with_groups(groups))
 }
 
 /// Plans a request with `accept_loss`: the recovery that it asks for, if any, in which all closed groups are founded again.
@@ -66,7 +52,7 @@ pub(super) fn plan_accepting_loss(
         let view = describe_plan(cluster, control.store, topology, topology.ring(), Vec::new());
         (topology.next_epoch(), view)
     } else {
-        plan_without_recovery_warning(control, &rest)?
+        plan_with_any_members(control, &rest)?
     };
     let closed = control.data.requests.groups.closed_in(cluster, control.store, &next);
     if closed.is_empty() && is_alone {
@@ -87,15 +73,10 @@ pub(super) fn plan_accepting_loss(
     Ok((founded_again(cluster, next, closed), view))
 }
 
-/// The topology in which the closed groups of a placement begin again, if it has any, and this node knows no bucket that could lose keys by that.
+/// The topology in which the closed groups of a placement begin again, if it has any, and no bucket could lose keys by that.
 pub(super) fn plan_reuse(control: &Control<'_>, placement: Placement) -> Option<Topology> {
     let cluster = &*control.cluster;
-    let is_used = control
-        .catalog
-        .buckets()
-        .declared()
-        .any(|(_, config)| config.placement == placement);
-    let topology = cluster.topology().filter(|_| !is_used)?;
+    let topology = cluster.topology().filter(|_| is_unused(control, placement))?;
     let mut closed = control.data.requests.groups.closed_in(cluster, control.store, topology);
     closed.retain(|group, _| group.placement == placement);
     (!closed.is_empty()).then(|| founded_again(cluster, topology.next_epoch(), closed))
@@ -119,14 +100,9 @@ pub(super) fn without_abandoned_groups(control: &Control<'_>, next: Topology) ->
     next.without_groups(|placement| abandoned.contains(&placement))
 }
 
-/// Whether no node knows a bucket with this placement.
-pub(super) fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
-    let (cluster, buckets) = (&*control.cluster, control.catalog.buckets());
-    let is_known = |member: &NodeId| *member == cluster.me() || buckets.has_all_of(*member);
-    cluster
-        .members_if_all_reachable()
-        .is_some_and(|members| members.iter().all(is_known))
-        && buckets.declared().all(|(_, config)| config.placement != placement)
+fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
+    let mut declared = control.catalog.buckets().declared();
+    declared.all(|(_, config)| config.placement != placement)
 }
 
 /// Each of these groups goes on from its copy at the given node.

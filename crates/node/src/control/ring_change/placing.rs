@@ -1,219 +1,134 @@
-//! Gives a declared bucket its placement, and changes the ring first if that is needed.
+//! Gives a declared bucket its placement, and plans the change of the ring that this needs.
 //!
 //! An empty bucket takes the *short way*: its declaration names another placement. One that has regions or is strong gets a placement of its own as long as there
 //! are numbers left. A bucket that may have keys keeps the number of its placement, and [moves](super::moving).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use annulus_coordinator::{BucketSpec, Consistency, Failure};
-use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, MAX_SPLITS, Member, NodeId, Placement, Regions, Ring, Shape, Topology};
 use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::bucket::{declare_bucket, drop_bucket};
 use crate::control::bucket_config::{declared_config, declared_shape};
-use crate::control::declaring::{Declaring, Way, advance_declaration};
-use crate::control::ring_change::founding::{is_unused, plan_founding, plan_reuse};
+use crate::control::declaring::{Way, may_check_emptiness};
+use crate::control::ring_change::founding::{plan_reuse, with_new_groups};
 use crate::control::ring_change::moving::{Move, Planned, is_alone, plan_moves};
 use crate::control::ring_change::plan::{describe_plan, moves};
-use crate::control::ring_change::{RingChanges, Wish, busy, check_voters};
-
-/// A declaration that waits for the end of a change looks at the time once a second. It gives up so long before its deadline, or its client would do so first.
-const ANSWER_BEFORE: Duration = Duration::from_millis(1500);
 
 /// A deleted bucket that has moved with others needs a split to get the default shape again. Once the cluster has split this often, the bucket
 /// keeps its shape. The other splits are reserved for buckets with keys.
 const NO_SPLIT_TO_DELETE_AFTER: usize = MAX_SPLITS as usize / 4;
 
-const GROUPS_ARE_CLOSED: &str =
-    "the groups that the bucket would get are closed; they open when all nodes are up, and none knows a bucket in them";
-const RING_IS_CHANGING: &str = "the ring is changing, and the bucket can get another shape only afterwards; \
-                                `annulus ring changes` shows what the change waits for";
-
-/// What a declaration needs before it can be stored.
-enum Needs {
-    /// The word of all members that no bucket uses its groups.
-    Catalogs,
+/// What a declaration needs of the ring.
+#[derive(Debug)]
+pub(crate) enum Needs {
     /// Nothing: the ring knows its placement.
     Nothing,
-    /// This topology.
+    /// This topology, in the same decision.
     Topology(Box<Topology>),
+    /// This topology, and then the end of its change.
+    TopologyFirst(Box<Topology>),
     /// The end of a change of the ring.
     EndOfChange,
-    /// The end of another declaration of the bucket.
-    Turn,
 }
 
-impl RingChanges {
-    /// Takes the next step of a bucket's declaration.
-    pub(crate) fn declare(&mut self, control: &mut Control<'_>, declaring: Declaring) {
-        if let Some(declaring) = advance_declaration(control, declaring) {
-            self.place(control, declaring);
-        }
-    }
-
-    /// Stores a declaration. If its copies need other places, the ring changes first.
-    pub(super) fn place(&mut self, control: &mut Control<'_>, mut declaring: Declaring) {
-        let planned = declaring.spec(control.cluster, control.catalog).and_then(|spec| {
-            let (placement, needs) = match &spec {
-                Some(spec) => needs_of(control, &mut declaring, spec)?,
-                None => (None, needs_of_removal(control, &declaring.bucket)?),
-            };
-            Ok((spec, placement, needs))
-        });
-        let (spec, placement, needs) = match planned {
-            Ok(planned) => planned,
-            Err(failure) => return control.reply(declaring.requester, Err(failure)),
-        };
-        // Without a trial, the ring would change for a declaration that is then refused.
-        if matches!(needs, Needs::Nothing)
-            || (!matches!(needs, Needs::Turn | Needs::Catalogs) && declaring.begin_trial())
-        {
-            return match spec {
-                Some(spec) => declare_bucket(control, declaring, &spec, placement),
-                None => drop_bucket(control, declaring),
-            };
-        }
-        let margin = if matches!(needs, Needs::EndOfChange) {
-            ANSWER_BEFORE
-        } else {
-            Duration::ZERO
-        };
-        let failure = match needs {
-            Needs::Topology(topology) if self.is_free() => match check_voters(control.cluster) {
-                Ok(()) => return self.propose(control, Wish::Place(Box::new(declaring)), &topology),
-                Err(failure) => failure,
-            },
-            _ if control.cluster.now() + margin < declaring.deadline => {
-                declaring.is_held_up = matches!(needs, Needs::Turn);
-                return self.placing.push(declaring);
-            }
-            Needs::Turn => control.catalog.why_held(control.cluster, &declaring.bucket),
-            Needs::Catalogs => Failure::NotReady {
-                reason: GROUPS_ARE_CLOSED.to_owned(),
-            },
-            _ => busy(RING_IS_CHANGING),
-        };
-        control.reply(declaring.requester, Err(failure));
-    }
-
-    /// Goes on with declarations that have waited for another one of their bucket.
-    pub(super) fn place_released(&mut self, control: &mut Control<'_>) {
-        let is_due = |declaring: &mut Declaring| declaring.is_held_up && !control.catalog.is_held(&declaring.bucket);
-        for declaring in self.placing.extract_if(.., is_due).collect::<Vec<_>>() {
-            self.place(control, declaring);
-        }
-    }
-
-    /// Goes on with declarations that wait for the end of a change.
-    pub(super) fn place_waiting(&mut self, control: &mut Control<'_>) {
-        self.placed_in = control.cluster.epoch();
-        for placing in std::mem::take(&mut self.placing) {
-            self.place(control, placing);
-        }
-    }
+/// How a declaration gets its shape.
+#[derive(Debug)]
+pub(crate) struct Placing {
+    pub(crate) way: Way,
+    /// `None` stands for the placement that its `n` says.
+    pub(crate) placement: Option<Placement>,
+    pub(crate) needs: Needs,
 }
 
-/// The placement that a declaration gets, and what it needs. `None` stands for the placement that its `n` says.
-fn needs_of(
+/// `must_move` rules out the short way, if there is another one.
+pub(crate) fn place(
     control: &Control<'_>,
-    declaring: &mut Declaring,
+    bucket: &Bucket,
     spec: &BucketSpec,
-) -> Result<(Option<Placement>, Needs), Failure> {
-    let (cluster, bucket) = (&*control.cluster, &declaring.bucket);
-    // This declaration could replace the one that is to come, after writes were acknowledged under that.
-    if control.catalog.is_held(bucket) {
-        return Ok((None, Needs::Turn));
-    }
+    must_move: bool,
+) -> Result<Placing, Failure> {
+    let cluster = &*control.cluster;
     let is_strong = spec.consistency == Some(Consistency::Strong);
     if is_strong && control.catalog.links().of_bucket(bucket).any(|link| !link.is_part()) {
         return Err(Failure::StrongFollower {
             bucket: bucket.as_str().to_owned(),
         });
     }
-    let (chosen, needs) = needs_of_shape(control, declaring, spec)?;
-    if !is_strong || !matches!(needs, Needs::Nothing) {
-        return Ok((chosen, needs));
+    let mut placing = place_by_shape(control, bucket, spec, must_move)?;
+    if !is_strong {
+        return Ok(placing);
     }
-    let placement = declared_config(cluster, spec, chosen)?.placement;
-    if cluster.formed()?.topology.is_founded(placement) {
-        let needs = match plan_reuse(control, placement) {
-            None => Needs::Nothing,
-            Some(next) if is_unused(control, placement) => Needs::Topology(Box::new(next)),
-            Some(_) => Needs::Catalogs,
-        };
-        return Ok((chosen, needs));
-    }
-    let founding = plan_founding(cluster, placement)?;
-    Ok((
-        chosen,
-        founding.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))),
-    ))
+    let (topology, placement) = (
+        &cluster.formed()?.topology,
+        declared_config(cluster, spec, placing.placement)?.placement,
+    );
+    let is_at_rest = |topology: &Topology| topology.change().is_none() || topology.has_taken_effect();
+    let found = |next| {
+        with_new_groups(cluster, next, placement)
+            .map(Box::new)
+            .map(Needs::Topology)
+    };
+    placing.needs = match placing.needs {
+        Needs::Nothing if topology.is_founded(placement) => {
+            plan_reuse(control, placement).map_or(Needs::Nothing, |next| Needs::Topology(Box::new(next)))
+        }
+        Needs::Nothing if is_at_rest(topology) => found(topology.next_epoch())?,
+        Needs::Nothing => Needs::EndOfChange,
+        Needs::Topology(next) if placing.way == Way::Moves => Needs::Topology(next),
+        Needs::Topology(next) if is_at_rest(&next) && !next.is_founded(placement) => found(*next)?,
+        Needs::Topology(next) => Needs::TopologyFirst(next),
+        needs => needs,
+    };
+    Ok(placing)
 }
 
 /// Decides whether the bucket stays as it is, moves, or takes the short way.
-fn needs_of_shape(
+fn place_by_shape(
     control: &Control<'_>,
-    declaring: &mut Declaring,
+    bucket: &Bucket,
     spec: &BucketSpec,
-) -> Result<(Option<Placement>, Needs), Failure> {
-    let (cluster, catalog, bucket) = (&*control.cluster, &*control.catalog, declaring.bucket.clone());
-    let wanted = declared_shape(cluster, spec)?;
+    must_move: bool,
+) -> Result<Placing, Failure> {
+    let (cluster, catalog) = (&*control.cluster, &*control.catalog);
+    let (wanted, config) = (declared_shape(cluster, spec)?, catalog.bucket_config(cluster, bucket));
     let ring = cluster.formed()?.topology.final_ring();
-    let placement = ring
-        .layout()
-        .placement_of(&bucket, catalog.bucket_config(cluster, &bucket).placement);
+    let placement = ring.layout().placement_of(bucket, config.placement);
     let present = ring.shape_of(placement);
-    declaring.note_shapes(present.as_ref(), &wanted);
+    let moving = |needs| Placing {
+        way: Way::Moves,
+        placement: Some(placement),
+        needs,
+    };
     let is_strong = spec.consistency == Some(Consistency::Strong);
     let is_same_kind = placement.is_strong() == is_strong;
     if is_same_kind && present.as_ref().is_some_and(|present| present.has_same_places(&wanted)) {
-        declaring.way = Way::Moves;
-        return Ok((Some(placement), Needs::Nothing));
+        return Ok(moving(Needs::Nothing));
     }
-    // A program's old declaration must not undo a move by what it leaves out.
     let has_regions = present.is_none_or(|present| present.regions().is_some());
-    let is_named = spec.regions.is_some()
-        || (spec.gives_up_regions && (has_regions || declaring.is_patch()))
-        || (spec.n.is_some() && !has_regions)
-        || planted(Mutant::DefaultsUndoMove);
-    let undoes_move = is_same_kind && !is_named && (placement.branch() > 0 || (is_strong && placement.is_definable()));
     let is_alone = is_alone(catalog, ring.layout(), placement, &BTreeSet::from([bucket.clone()]));
-    let is_redefinition = is_alone && has_regions && spec.regions.is_some();
-    let is_movable = is_same_kind && is_named && (is_alone || !is_strong);
-    let may_move = is_movable && (is_redefinition || cluster.reaches_majority_of_voters());
-    let must_move = is_redefinition
+    let may_move = is_same_kind && (is_alone || !is_strong);
+    let must_move = must_move
+        || (is_alone && has_regions && spec.regions.is_some())
         || is_strong
         || placement.branch() > 0
-        || declaring.way == Way::Moves
-        || (cluster.settings().always_moves && catalog.buckets().config(&bucket).is_some())
-        || cluster.members_if_all_reachable().is_none()
-        || catalog.followers(&bucket).next().is_some();
+        || (cluster.settings().always_moves && catalog.buckets().config(bucket).is_some())
+        || !may_check_emptiness(cluster, &config)
+        || catalog.followers(bucket).next().is_some();
     if !(may_move && must_move) {
-        match needs_of_short_way(control, &bucket, spec, &wanted) {
+        match needs_of_short_way(control, bucket, spec, &wanted) {
             Err(Failure::LimitReached { .. }) if may_move => {}
-            needs => {
-                declaring.way = if may_move {
-                    Way::ShortOrMoves
-                } else if undoes_move {
-                    Way::Barred
-                } else {
-                    Way::Short
-                };
-                return needs;
+            planned => {
+                let (placement, needs) = planned?;
+                let way = if may_move { Way::ShortOrMoves } else { Way::Short };
+                return Ok(Placing { way, placement, needs });
             }
         }
     }
-    declaring.way = Way::Moves;
-    let needs = needs_of_move(control, bucket, placement, wanted)?;
-    if let Needs::Topology(next) = &needs {
-        declaring.proposed_move = next.change().map(|change| change.id);
-    }
-    Ok((Some(placement), needs))
+    needs_of_move(control, bucket.clone(), placement, wanted).map(moving)
 }
 
 fn needs_of_short_way(
@@ -271,7 +186,6 @@ fn needs_of_own_groups(
     else {
         return Ok((None, Needs::Nothing));
     };
-    check_can_place(cluster, control.catalog, bucket, new)?;
     let next = topology.ring().with_shapes(BTreeMap::from([(new, shape)]));
     let next = topology.define(next.map_err(|error| invalid(error.to_string()))?);
     Ok((
@@ -280,10 +194,7 @@ fn needs_of_own_groups(
     ))
 }
 
-fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Failure> {
-    if control.catalog.buckets().config(bucket).is_none() {
-        return Ok(Needs::Nothing);
-    }
+pub(crate) fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Failure> {
     let (cluster, only_this) = (&*control.cluster, BTreeSet::from([bucket.clone()]));
     let layout = cluster.formed()?.topology.final_ring().layout();
     let branch = layout.placement_of(bucket, cluster.usual_placement());
@@ -349,7 +260,6 @@ fn needs_of_regions(
     }
     check_regions(topology.ring(), regions)?;
     declared_config(cluster, spec, Some(placement))?;
-    check_can_place(cluster, control.catalog, bucket, placement)?;
     let reserved = regions.clone().reserve(bucket.clone());
     let next = topology.ring().with_regions(BTreeMap::from([(placement, reserved)]));
     let next = next.map_err(|error| invalid(error.to_string()))?;
@@ -362,24 +272,6 @@ fn needs_of_regions(
     };
     let needs = next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next)));
     Ok((placement, needs))
-}
-
-/// A bucket gets another placement only while it is empty, and any member may have its only key.
-fn check_can_place(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, placement: Placement) -> Result<(), Failure> {
-    if catalog.bucket_config(cluster, bucket).placement.eventual() == placement {
-        return Ok(());
-    }
-    let members = cluster.topology().map(Topology::members).unwrap_or_default();
-    let away = members.iter().filter(|member| !cluster.is_reachable(**member));
-    let names: Vec<String> = away.map(|member| cluster.name_of(*member)).collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    let reason = format!(
-        "all nodes must say that the bucket has no keys, and {} cannot be reached",
-        names.join(", ")
-    );
-    Err(Failure::NotReady { reason })
 }
 
 /// Refuses a change that leaves fewer nodes in a region than a bucket needs there, unless these nodes are lost anyway. Returns warnings.
@@ -460,11 +352,10 @@ fn placement_for(
     let free = || Placement::all_definable().filter(|placement| !used.contains(placement) && is_open(placement));
     let undefined = |placement: &Placement| topology.final_ring().shape_of(*placement).is_none();
     let reserved_for = |placement: &Placement| topology.regions_of(*placement)?.reserved_for();
-    let given_up = free().filter(|placement| !catalog.is_reserved(cluster, *placement));
     let best = free()
         .find(|placement| reserved_for(placement) == Some(bucket))
         .or_else(|| free().find(undefined))
-        .or_else(|| given_up.min_by_key(|placement| !means_this(placement)));
+        .or_else(|| free().min_by_key(|placement| !means_this(placement)));
     let shared = || used.iter().copied().filter(is_open).find(means_this);
     best.or_else(shared).ok_or_else(|| Failure::LimitReached {
         detail: format!(

@@ -37,19 +37,19 @@ struct NextMembers {
 
 /// Plans a change. Returns its first topology, and a description of what would move.
 pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
-    let (next, mut view) = plan_without_recovery_warning(control, spec)?;
+    let (next, view) = plan_with_any_members(control, spec)?;
     let mut absent = next.members();
     absent.retain(|member| !control.cluster.is_reachable(*member));
-    if spec.recover && !absent.is_empty() {
-        view.warnings.push(format!(
-            "start {} before the recovery; a node that is down may know a later ring, and would then have to be emptied",
+    if spec.recover && !absent.is_empty() && !control.cluster.may_decide() {
+        return Err(busy(&format!(
+            "all nodes that remain must take part in a recovery, because they may know later decisions; start {}, or name them as lost too",
             control.cluster.names_of(&absent)
-        ));
+        )));
     }
     Ok((next, view))
 }
 
-pub(super) fn plan_without_recovery_warning(
+pub(super) fn plan_with_any_members(
     control: &Control<'_>,
     spec: &api::RingChange,
 ) -> Result<(Topology, api::RingPlan), Failure> {

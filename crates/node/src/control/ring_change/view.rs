@@ -61,7 +61,7 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
     // An empty list would say that the cancellation has ended.
     if change.is_cancelled && waiting_for.is_empty() {
         let why = "a majority of the voters must still agree that the cancellation has ended";
-        waiting_for.extend(cluster.voters().into_iter().map(|voter| waiting(voter, why.to_owned())));
+        waiting_for.extend(cluster.voters().iter().map(|voter| waiting(*voter, why.to_owned())));
     }
     api::RingChangeStatus {
         waiting_for,

@@ -8,12 +8,12 @@ use annulus_coordinator::{
     Answer, Asked, Barrier, ChangesPage, ChangesRequest, Event, Failure, FollowRequest, Followed, FollowedPage,
     Follower, KeyEvent, KeyState, LinkState, NoPage, Part, Reply, Since, SourceFacts, Values,
 };
+use annulus_metadata::Record;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Topology};
 use bytes::Bytes;
 
 use super::backup::backup_reply;
-use crate::catalog::Record;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::data::{Context, DataPath};
@@ -111,7 +111,7 @@ fn source_facts(
             .get(bucket)
             .is_some_and(|record| !record.is_removed()),
         links: cx.catalog.shown_links(cluster, bucket, receiver),
-        may_lack_links: cx.catalog.may_lack_link_changes(cluster),
+        may_lack_links: !cluster.is_current(),
         reach: cx.catalog.links().reach_of(bucket),
         knows_token: match (&request.since, page) {
             (Since::Token(token), None) => is_place_known || cx.store.knows_token(cluster, bucket, token),

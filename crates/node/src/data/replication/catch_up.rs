@@ -24,7 +24,6 @@ use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
 
 use self::covers::Covers;
 use self::cross_region::{MAX_QUEUED, Window};
-pub(crate) use self::hashes::send_clock_hashes;
 use self::hashes::state_hash;
 use self::slices::Slices;
 use self::wants::{Wanted, Wants};

@@ -217,7 +217,6 @@ impl Closing {
                 {
                     // A shelved clock may have a write that the owners have lost, and this node may not know that yet.
                     cx.store.replica.drop_open_from_shelf(from.0, below);
-                    cx.store.assume_ring_is_complete(cluster);
                     // A recovering partition is left out of the count, and no later ballot may come for it.
                     cx.store.end_lone_recoveries(cluster);
                     let dots = dots_before(cluster, cx.store, from, below);

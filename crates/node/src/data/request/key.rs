@@ -65,7 +65,7 @@ impl Requests {
             return self.try_strong_key(cx, requester, &config, request);
         }
         // The request keeps its `idempotency`, because it begins again if an owner knows that the bucket is strong.
-        cx.catalog.check_may_read(cluster, &request.bucket)?;
+        cx.catalog.check_not_sealed(cluster, &request.bucket)?;
         if matches!(requester, Requester::Client(..)) {
             cx.catalog.check_has_keys(&request.bucket)?;
         }

@@ -132,7 +132,7 @@ impl Requests {
     ) -> Result<(), Failure> {
         let cluster = cx.cluster;
         if !matches!(requester, Requester::Declaration(_)) {
-            cx.catalog.check_may_read(cluster, &request.bucket)?;
+            cx.catalog.check_not_sealed(cluster, &request.bucket)?;
         }
         if matches!(requester, Requester::Client(..)) {
             cx.catalog.check_has_keys(&request.bucket)?;
@@ -168,15 +168,15 @@ impl Requests {
             request,
         };
         if work.waiting.remove(&cluster.me()) {
-            let part = local_part(cx, &peer_list(cluster, id, cluster.me(), &work, &options));
+            let part = local_part(cx, &peer_list(cx, id, cluster.me(), &work, &options));
             let part = part.map_err(|detail| Failure::Damaged { detail })?;
             work.parts.insert(cluster.me(), part);
             let behind = cx.store.behind_in(cluster, config.placement);
             work.answered.push((cluster.me(), behind));
         }
         for &node in &work.waiting {
-            cx.outbox
-                .send(node, Message::List(peer_list(cluster, id, node, &work, &options)));
+            let list = peer_list(cx, id, node, &work, &options);
+            cx.outbox.send(node, Message::List(list));
         }
         cx.outbox.counters.lists += 1;
         let task = Task::new(cluster, id, requester, options.deadline, work);
@@ -259,13 +259,15 @@ impl Requests {
     }
 }
 
-fn peer_list(cluster: &Cluster, id: TaskId, to: NodeId, work: &ListWork, options: &ResolvedOptions) -> PeerList {
-    let request = &work.request;
+fn peer_list(cx: &Context<'_>, id: TaskId, to: NodeId, work: &ListWork, options: &ResolvedOptions) -> PeerList {
+    let (cluster, request) = (cx.cluster, &work.request);
     PeerList {
         request: id,
         deadline: cluster.deadline_for_peer(to, options.deadline),
         epoch: cluster.epoch(),
         bucket: request.bucket.clone(),
+        placement: cx.catalog.bucket_config(cluster, &request.bucket).placement,
+        seal: cx.catalog.seal_of(&request.bucket),
         prefix: request.prefix.clone(),
         start: request.start.clone(),
         limit: u32::try_from(request.limit + 1).unwrap_or(u32::MAX),
@@ -279,8 +281,8 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     let placement = cx.catalog.bucket_config(cx.cluster, &page.bucket).placement;
     let result = if !cx.store.admit_peer_request(cx.cluster, cx.outbox, page.deadline) {
         Err(Refusal::Expired)
-    } else if placement.is_strong() {
-        cx.catalog.send_declaration(cx.outbox, from, &page.bucket);
+    } else if placement.number() != page.placement.number() || cx.catalog.seal_of(&page.bucket) != page.seal {
+        cx.catalog.send_metadata(cx.outbox, from);
         Err(Refusal::Expired)
     } else if cx.cluster.check_epoch(page.epoch).is_err() {
         Err(Refusal::OldEpoch)

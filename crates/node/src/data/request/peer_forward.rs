@@ -69,7 +69,7 @@ impl Requests {
         }
         let senders_version = declared.cmp(&cx.catalog.declared_version(&request.bucket));
         if senders_version == Ordering::Less {
-            cx.catalog.send_declaration(cx.outbox, from, &request.bucket);
+            cx.catalog.send_metadata(cx.outbox, from);
             let bucket = request.bucket.as_str();
             let reason = format!("bucket {bucket} has a new declaration; try again");
             return answer_attempt(cx.outbox, id, attempt, Some(Err(Failure::NotReady { reason })));

@@ -18,8 +18,8 @@ fn hints_of(cx: &mut Context<'_>, address: &Address) -> Result<Known, Refusal> {
 }
 
 pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) {
-    let result = if cx.catalog.may_be_strong(cx.cluster, &read.at.bucket) {
-        cx.catalog.send_declaration(cx.outbox, from, &read.at.bucket);
+    let result = if !cx.catalog.serves(cx.cluster, &read.at.bucket, read.at.placement) {
+        cx.catalog.send_metadata(cx.outbox, from);
         Err(Refusal::Expired)
     } else if cx.store.admit_peer_request(cx.cluster, cx.outbox, read.deadline) {
         known_to_peer(cx, read)

@@ -80,17 +80,8 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
     let address = cx.store.address_of(cluster, &delta.at).ok_or(Refusal::NotOwner)?;
     cluster.check_epoch(epoch)?;
     // A coordinator that has missed the declaration would acknowledge a write that no read finds.
-    let has_become_strong = || {
-        cx.catalog
-            .buckets()
-            .config(&address.bucket)
-            .is_some_and(|config| config.placement.is_strong())
-    };
-    if cx
-        .catalog
-        .refuses_write(cluster, &address.bucket, address.partition.placement)
-        || (cluster.has_groups() && has_become_strong())
-    {
+    if !cx.catalog.serves(cluster, &address.bucket, address.partition.placement) {
+        cx.catalog.send_metadata(cx.outbox, from);
         return Err(Refusal::Expired);
     }
     observe_stamps(cx, &delta);

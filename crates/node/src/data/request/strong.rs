@@ -235,6 +235,7 @@ impl Requests {
             deadline,
             placement,
             declared,
+            seal: cx.catalog.seal_of(wish.bucket()),
             wish,
         };
         if node == cluster.me() {

@@ -15,6 +15,7 @@ use annulus_ring::{Address, Layout, NodeId};
 use annulus_sorting::Order as _;
 
 use crate::catalog::origins::origin;
+use crate::catalog::why_sealed;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::participants::regional::check_each_region;
@@ -295,8 +296,9 @@ pub(super) fn plan_write(
 ) -> Result<WritePlan, Failure> {
     let cluster = cx.cluster;
     let options = &options.for_present_rings(cluster, address.partition);
-    cx.catalog
-        .check_not_held(cluster, &address.bucket, address.partition.placement)?;
+    if !cx.catalog.serves(cluster, &address.bucket, address.partition.placement) {
+        return Err(why_sealed(cluster, &address.bucket));
+    }
     check_each_region(cluster, cx.store, address.partition, options, stores, true)?;
     let who = participants(cluster, cx.store, address, options, stores);
     let mut steps = Vec::new();

@@ -109,7 +109,7 @@ impl Store {
             let changed = batch.and_then(|batch| self.replica.buckets_changed_after(batch.saturating_sub(1)));
             changed.is_some_and(|changed| !changed.contains(bucket))
         };
-        catalog.is_held(bucket)
+        catalog.seal_of(bucket).is_some()
             && catalog
                 .followers(bucket)
                 .any(|(name, consumer)| is_part_consumer(name) && !has_read(consumer))

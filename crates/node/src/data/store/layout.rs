@@ -91,7 +91,7 @@ impl Store {
         let whole = |part| topology.ring().layout().whole_in(before.ring().partitions(), part);
         for partition in held
             .into_iter()
-            .filter(|partition| !defined.contains(&partition.placement))
+            .filter(|partition| !defined.contains(&partition.placement.eventual()))
         {
             if is_new || !before.is_holder(cluster.me(), whole(partition)) {
                 self.drop_given_up_writes(topology, outbox, partition);
@@ -174,11 +174,11 @@ fn is_left_behind(before: &Topology, now: &Topology, node: NodeId) -> bool {
         Some(Stage::Copying) => before.ring().member(node).is_some(),
         _ => before.member(node).is_some(),
     };
-    let has_missed_epochs = before.epoch() < now.known_by_all() || before.generation() < now.generation();
+    let has_missed_epochs = before.epoch() < now.known_by_all();
     let was_out = match now.member_since(node) {
         // A recovery may add a new owner for the second time.
         Some(_) if before.ring().member(node).is_none() => false,
-        Some(since) => since > before.epoch() && before.generation() == now.generation(),
+        Some(since) => since > before.epoch(),
         None => has_missed_epochs,
     };
     had_data && (now.is_lost(node) || (was_out && !has_handed_over(before, now, node)))

@@ -34,7 +34,7 @@ impl Store {
             let reason = "it was declared lost".into();
             return Err(Failure::NotReady { reason });
         }
-        if let Some(reason) = cluster.why_kept_out().or_else(|| cluster.why_yielding()) {
+        if let Some(reason) = cluster.why_giving_way() {
             return Err(Failure::NotReady { reason });
         }
         if let Some(reason) = &self.failed {

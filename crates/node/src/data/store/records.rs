@@ -8,11 +8,9 @@ use annulus_membership::Witnessed;
 use annulus_ring::NodeId;
 
 use crate::data::store::losses::{KnownLosses, Loss};
-use crate::data::store::old_ring::AssumedRing;
 use crate::data::store::witness::Witness;
 use crate::stored::{OpenError, Records, Replica, array, encoded};
 
-const ASSUMED_RING: &str = "assumed-ring";
 const LOSSES: &str = "losses";
 const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
@@ -23,7 +21,6 @@ const WHOLE: &str = "whole";
 /// These records, as loaded when the node starts.
 #[derive(Debug)]
 pub(super) struct Memory {
-    pub(super) assumed_ring: Option<AssumedRing>,
     pub(super) losses: KnownLosses,
     pub(super) witness: Witness,
     pub(super) history_from: u64,
@@ -38,7 +35,6 @@ impl Memory {
         let peers = records.read(WITNESS, decode_witness)?;
         let last_batches = records.read(LAST_BATCHES, decode_last_batches)?;
         Ok(Memory {
-            assumed_ring: records.read(ASSUMED_RING, AssumedRing::decode)?,
             losses: records.read(LOSSES, decode_losses)?.unwrap_or_default(),
             witness: Witness::new(peers.unwrap_or_default(), last_batches.unwrap_or_default()),
             history_from: records.array(HISTORY_FROM)?.map_or(0, u64::from_be_bytes),
@@ -49,10 +45,6 @@ impl Memory {
             is_whole: records.is_set(WHOLE)?,
         })
     }
-}
-
-pub(super) fn put_assumed_ring(replica: &mut Replica, assumed: &AssumedRing) {
-    replica.put_meta(ASSUMED_RING, &encoded(|out| assumed.encode(out)));
 }
 
 /// Whether each partition of an eventual bucket counts in reads. See [`super::confirmation`].

@@ -1,8 +1,8 @@
 //! The node's hybrid clock, which gives timestamps to writes, and versions to records.
 
 use annulus_causality::{Timestamp, Version};
+use annulus_metadata::Record;
 
-use crate::catalog::Record;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 
@@ -23,7 +23,7 @@ impl Store {
 
     /// A version for a new record of a name whose present record is `known`.
     pub(crate) fn next_version<R: Record>(&mut self, cluster: &Cluster, known: Option<&R>) -> u64 {
-        self.version_after(cluster, known.map_or(0, |record| record.version().0))
+        self.version_after(cluster, known.map_or(0, R::version))
     }
 
     /// The present time as a version, unless `known` is as great.

@@ -10,7 +10,7 @@
 mod reports;
 
 use annulus_membership::Witnessed;
-use annulus_ring::NodeId;
+use annulus_ring::{NodeId, Topology};
 
 pub(crate) use self::reports::Witness;
 use crate::cluster::Cluster;
@@ -32,6 +32,12 @@ impl Store {
             records::put_last_batches(&mut self.replica, self.witness.last_batches());
         }
         is_later
+    }
+
+    /// Whether this node has served from an old copy of its directory, in an epoch that the `later` ring had left.
+    pub(crate) fn has_served_old_ring(&self, cluster: &Cluster, later: &Topology) -> bool {
+        let is_left = cluster.epoch() < later.known_by_all() && later.member(cluster.me()).is_some();
+        is_left && cluster.is_epoch_confirmed() && self.witness.was_contradicted()
     }
 
     /// What this node tells its peers about its disk. An incarnation that a crash could still lose is not named with a batch: the directory would then

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use annulus_causality::Reader;
 use annulus_consensus::log::{Committed, Envelope, OldCopy, Ready, Step};
+use annulus_membership::Advertised;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{GroupMessage, Message};
 use annulus_ring::{Address, Group, NodeId};
@@ -104,6 +105,11 @@ impl Groups {
             let is_claimed = |groups: &Groups| groups.leader_of(cluster, group).is_some_and(|leader| leader != from);
             // A node that has only lost its own connection to the leader must not disturb the others.
             if matches!(envelope.step, Step::Campaign { is_trial: true, .. }) && is_claimed(self) {
+                continue;
+            }
+            // A leader that has missed a seal would take writes for a bucket that may be deleted.
+            let knows_seals = |said: Advertised| cx.catalog.metadata().are_strong_seals_known_in(said.edition);
+            if matches!(envelope.step, Step::Campaign { .. }) && !cluster.advertised(from).is_some_and(knows_seals) {
                 continue;
             }
             let Some(held) = self.held.get_mut(&group).filter(|held| held.generation == generation) else {

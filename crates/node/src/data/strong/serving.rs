@@ -388,12 +388,11 @@ impl Groups {
         }
         let config = cx.catalog.bucket_config(cluster, bucket);
         if ask.declared != cx.catalog.declared_version(bucket)
+            || ask.seal != cx.catalog.seal_of(bucket)
             || ask.placement != config.placement
             || !ask.placement.is_strong()
         {
-            if asker.node != cluster.me() {
-                cx.catalog.send_declaration(cx.outbox, asker.node, bucket);
-            }
+            cx.catalog.send_metadata(cx.outbox, asker.node);
             return Err(later(format_args!(
                 "a new declaration of bucket {bucket} has not reached all nodes yet; try again"
             )));
@@ -425,7 +424,7 @@ impl Groups {
             .get_mut(&group)
             .ok_or_else(|| later("the key has moved to other nodes; try again"))?;
         cx.catalog
-            .check_not_held(cluster, &transaction.bucket, config.placement)
+            .check_not_sealed(cluster, &transaction.bucket)
             .map_err(|failure| later(&failure))?;
         if transaction.writes() {
             cluster.check_time().map_err(failed)?;

@@ -1,17 +1,17 @@
 //! Looks after each replica once a second, and more often while it waits for something: elections, handovers, and repeating what was lost.
 //!
-//! **Elections.** If no node that can be reached claims a group, its voters campaign in turn (`election.rs`), the preferred one first.
+//! **Elections.** If no node that can be reached claims a group, its voters campaign in turn ([`Turns`]), the preferred one first.
 //!
 //! **Handovers.** A voter asks for the leadership, because only it knows whether its copy is complete.
 
 use std::time::Duration;
 
+use annulus_consensus::election::Turns;
 use annulus_consensus::log::Member;
 use annulus_protocol::Successor;
 use annulus_ring::{Group, NodeId};
 use rand::RngExt;
 
-use super::election::Turns;
 use super::moving::wanted;
 use super::serving::Lead;
 use super::{Groups, Held};
@@ -289,17 +289,9 @@ impl Held {
             round_trip: self.round_trip(cluster),
             sync_time: cx.store.sync_time(),
         };
-        let (now, term) = (cluster.now(), self.replica.term());
-        self.election = Some(match self.election {
-            // After a handover, the successor's votes or its claim are on their way.
-            None => turns.first(now + TEND_AFTER, term, self.replica.is_candidate()),
-            Some(planned) if planned.term < term => turns.after_new_term(planned, now, term, cx.rng.random()),
-            Some(planned) if planned.at <= now => {
-                self.replica.campaign();
-                turns.after_campaign(planned, now, cx.rng.random())
-            }
-            Some(planned) => planned,
-        });
+        // After a handover, the successor's votes or its claim are on their way.
+        let times = (cluster.now(), cluster.now() + TEND_AFTER);
+        self.election = Some(turns.follow(self.election, &mut self.replica, times, || cx.rng.random()));
     }
 }
 

@@ -73,11 +73,8 @@ pub(super) fn of_message(message: &Message) -> Option<(&'static str, u64)> {
         Message::Changed { request, result } => (answered(result), *request),
         Message::Declared { request } => ("stored", *request),
         Message::BucketsListed { request, .. } | Message::Inspected { request, .. } => ("answered", *request),
-        Message::Declare { request, .. }
-        | Message::Hold { request, .. }
-        | Message::DeclareConsumer { request, .. }
-        | Message::DeclareAccess { request, .. }
-        | Message::DeclareLink { request, .. }
+        Message::DeclareConsumer { request, .. }
+        | Message::Revoke { request, .. }
         | Message::Changes { request, .. }
         | Message::ListBuckets { request, .. }
         | Message::Inspect { request, .. } => (message.kind(), *request),

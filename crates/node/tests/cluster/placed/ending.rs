@@ -1,4 +1,4 @@
-//! A bucket's only new owner loses its disk while the voters accept the end of the move. The other nodes must not delete the last copies.
+//! A bucket's only new owner loses its disk in the last stage of the move. The other nodes must not delete the last copies.
 
 use annulus_coordinator::{Level, Options};
 use annulus_ring::NodeId;
@@ -42,8 +42,21 @@ fn await_proposal_of_end(world: &mut World) {
     }
 }
 
-fn lose_disk_at_the_end(world: &mut World, node: NodeId) {
-    await_proposal_of_end(world);
+/// The others finish their work in the `last` stage, so the change waits only for this node.
+fn lose_disk_at_the_end(world: &mut World, node: NodeId, last: Stage) {
+    let is_last = |world: &World| {
+        world
+            .node(node)
+            .topology()
+            .unwrap()
+            .change()
+            .is_some_and(|change| change.stage == last)
+    };
+    let start = world.now();
+    while !is_last(world) {
+        assert!(world.now() < start + MINUTE, "{:?}", latest(world));
+        world.advance(Duration::from_millis(5));
+    }
     world.kill(node);
     world.wipe(node);
     world.advance(MINUTE);
@@ -52,21 +65,20 @@ fn lose_disk_at_the_end(world: &mut World, node: NodeId) {
 fn moving_to_one_copy_without(node: &str) -> World {
     let mut world = with_copies(3);
     set_copies(&mut world, 1);
-    lose_disk_at_the_end(&mut world, id(node));
+    lose_disk_at_the_end(&mut world, id(node), Stage::ReadingNew);
     world
-}
-
-fn ask_to_cancel(world: &mut World) -> Result<Answer, Failure> {
-    let (node, change) = (world.any_running().unwrap(), latest(world).id);
-    world.ask(node, Request::CancelRingChange(change))
 }
 
 #[test]
 fn the_move_ends_only_when_the_owner_has_its_keys_again() {
     for node in NODES {
         let mut world = moving_to_one_copy_without(node);
-        let refusal = ask_to_cancel(&mut world).unwrap_err().to_string();
-        assert!(refusal.contains(&format!("waits for {node}")), "{refusal}");
+        assert!(
+            latest(&mut world)
+                .waiting_for
+                .iter()
+                .any(|waiting| waiting.node == node)
+        );
         world.start(id(node));
         world.advance(MINUTE);
         assert_eq!(stage(&world, node), None);
@@ -88,31 +100,15 @@ fn the_keys_of_an_owner_that_is_declared_lost_are_kept() {
     }
 }
 
-/// A node that is away could know that the move has ended.
-#[test]
-fn all_nodes_that_are_away_must_be_declared_lost() {
-    let mut world = with_copies_on(5, 3);
-    set_copies(&mut world, 1);
-    await_proposal_of_end(&mut world);
-    world.kill(id("n4"));
-    world.kill(id("n5"));
-    world.advance(MINUTE);
-    let refusal = begin(&mut world, &lose(&["n5"])).unwrap_err().to_string();
-    assert!(refusal.contains("name them all"), "{refusal}");
-    begin(&mut world, &lose(&["n4", "n5"])).unwrap();
-    await_state(&mut world, "settled");
-    read_all(&mut world, "v");
-}
-
 #[test]
 fn a_cancelled_move_waits_for_the_old_owner_in_the_same_way() {
     for node in NODES {
         let mut world = with_copies(1);
         set_copies(&mut world, 3);
-        await_stage(&mut world, "n1", Some(Stage::WritingBoth));
+        await_stage(&mut world, "n1", Some(Stage::ReadingNew));
         let change = latest(&mut world).id;
         world.send(id("n1"), Request::CancelRingChange(change));
-        lose_disk_at_the_end(&mut world, id(node));
+        lose_disk_at_the_end(&mut world, id(node), Stage::WritingBoth);
         world.start(id(node));
         world.advance(MINUTE);
         assert_eq!(
@@ -123,14 +119,13 @@ fn a_cancelled_move_waits_for_the_old_owner_in_the_same_way() {
     }
 }
 
-/// n2 has finished its work, but misses later writes. After n1 has lost its disk, only owners that leave have some of them.
+/// n2 misses writes in the last stage. After n1 has lost its disk, only owners that leave have some of them.
 #[test]
 fn the_move_waits_for_the_owner_even_if_another_one_stays() {
     for is_declared_lost in [false, true] {
         let mut world = with_copies(3);
         set_copies(&mut world, 2);
-        await_proposal_of_end(&mut world);
-        world.watch.loses_acceptances = true;
+        await_stage(&mut world, "n2", Some(Stage::ReadingNew));
         world.watch.deaf = vec![(id("n2"), "Write"), (id("n2"), "CaughtUp")];
         let options = Options {
             w: Some(Level::One),
@@ -144,8 +139,7 @@ fn the_move_waits_for_the_owner_even_if_another_one_stays() {
         world.kill(id("n1"));
         world.wipe(id("n1"));
         world.advance(20 * SECOND);
-        world.watch.loses_acceptances = false;
-        let refusal = ask_to_cancel(&mut world).unwrap_err().to_string();
+
         world.advance(MINUTE);
         world.watch.deaf.clear();
         if is_declared_lost {
@@ -157,7 +151,7 @@ fn the_move_waits_for_the_owner_even_if_another_one_stays() {
         for key in keys() {
             assert_eq!(values(&world.get(id("n2"), &key, strict()).unwrap()), ["v"], "{key}");
         }
-        assert!(refusal.contains("waits for n1"), "{refusal}");
+
         assert_eq!(stage(&world, "n2"), None);
     }
 }
@@ -167,7 +161,7 @@ fn backups_from_that_moment_can_be_restored() {
     let (mut world, nodes) = (with_copies(3), NODES.map(id));
     set_copies(&mut world, 1);
     await_proposal_of_end(&mut world);
-    world.watch.lose = vec!["Ballot"];
+    world.watch.lose = vec!["Log"];
     put_back_after(&mut world, &nodes, |world| world.watch.lose.clear());
     start_restored(&mut world, &nodes);
     world.advance(2 * MINUTE);
@@ -176,65 +170,15 @@ fn backups_from_that_moment_can_be_restored() {
 }
 
 #[test]
-fn a_node_that_is_lost_while_it_declares_the_owner_lost_overthrows_nothing() {
-    let mut world = with_copies_on(5, 3);
-    set_copies(&mut world, 1);
-    lose_disk_at_the_end(&mut world, id("n4"));
-    world.watch.lose = vec!["Topology"];
-    world.send(id("n5"), Request::ChangeRing(lose(&["n4"])));
-    while world.node(id("n5")).topology().unwrap().epoch() < 100 {
-        world.advance(Duration::from_millis(10));
-        assert!(world.now() < 5 * MINUTE);
-    }
-    world.advance(SECOND / 10);
-    world.kill(id("n5"));
-    world.watch.lose.clear();
-    world.advance(20 * SECOND);
-    // The first attempt decides what the voters have accepted from n5.
-    begin(&mut world, &lose(&["n4", "n5"])).ok();
-    assert!(world.node(id("n1")).topology().unwrap().is_lost(id("n4")));
-    world.start(id("n5"));
-    await_state(&mut world, "settled");
-    read_all(&mut world, "v");
-}
-
-#[test]
 fn the_owner_can_be_declared_lost_with_a_short_timeout() {
     let mut world = with_copies(3);
     set_copies(&mut world, 1);
-    lose_disk_at_the_end(&mut world, id("n3"));
+    lose_disk_at_the_end(&mut world, id("n3"), Stage::ReadingNew);
     world.settings(id("n1")).timeout = SECOND;
     world.kill(id("n1"));
     world.start(id("n1"));
     world.advance(20 * SECOND);
     world.send(id("n1"), Request::ChangeRing(lose(&["n3"])));
-    await_state(&mut world, "settled");
-    read_all(&mut world, "v");
-}
-
-#[test]
-fn a_ballot_that_times_out_counts_its_answers() {
-    let mut world = with_copies(3);
-    world.watch.lose = vec!["Ballot"];
-    let failure = declare(&mut world, "b", regions(&[("default", 1)], None)).unwrap_err();
-    assert!(failure.to_string().contains("1 of 2 required"), "{failure}");
-}
-
-/// The recovery overrules the end, gets no decision, and goes on alone. A later recovery could not outrank a topology that has skipped twice.
-#[test]
-fn a_recovery_skips_epochs_only_once() {
-    let mut world = moving_to_one_copy_without("n3");
-    world.send(id("n1"), Request::ChangeRing(recover(&["n3"])));
-    let overruling = |world: &World| world.watch.last_proposed.as_ref().map(|next| next.epoch());
-    while overruling(&world) < Some(100) {
-        world.advance(Duration::from_millis(5));
-        assert!(world.now() < 5 * MINUTE);
-    }
-    world.watch.lose = vec!["Ballot"];
-    let epoch = overruling(&world);
-    world.advance(MINUTE);
-    assert_eq!(Some(world.node(id("n1")).topology().unwrap().epoch()), epoch);
-    world.watch.lose.clear();
     await_state(&mut world, "settled");
     read_all(&mut world, "v");
 }

@@ -5,6 +5,7 @@ use annulus_ring::NodeId;
 
 use super::*;
 use crate::ring_changes::{begin, cancel, names, remove};
+use crate::testbed::DECISIONS;
 use crate::testbed::keys_beside;
 
 const KEYS: usize = 40;
@@ -132,14 +133,14 @@ fn with_straggler() -> World {
     let [first, late, staying] = ["n1", "n2", "n3"].map(id);
     declare(&mut world, "b", regions(&[("default", 3)], None)).unwrap();
     world.advance(5 * SECOND);
+    world.depose(late);
     let one_copy = regions(&[("default", 1)], None);
-    world.send(first, Request::DeclareBucket(Bucket::parse("b").unwrap(), one_copy));
-    while stage(&world, "n2") != Some(Stage::Copying) {
-        if !world.deliver(None) {
-            world.advance(SECOND / 1000);
-        }
-    }
-    world.watch.deaf = vec![(late, "Topology"), (late, "Ballot")];
+    // Without gossip, the leader does not learn that all have stored the stage.
+    world.watch.lose = vec!["Gossip"];
+    world.send(first, crate::testbed::declaring(Bucket::parse("b").unwrap(), one_copy));
+    world.advance(SECOND / 10);
+    world.watch.lose.clear();
+    world.watch.deaf = vec![(late, DECISIONS)];
     world.advance(5 * SECOND);
     let stages = ["n2", "n3"].map(|node| stage(&world, node));
     assert_eq!(stages, [Stage::Copying, Stage::WritingBoth].map(Some));

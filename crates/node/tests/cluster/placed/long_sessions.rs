@@ -6,6 +6,7 @@ use super::fewer::CATCHING_UP;
 use super::*;
 use crate::ring_changes::latest;
 use crate::sessions::Client;
+use crate::testbed::COMMITS;
 
 const SHORT_TOKEN: usize = 150;
 
@@ -17,14 +18,21 @@ fn keys() -> impl Iterator<Item = String> {
 fn hold_move(world: &mut World, from: &[(&str, u8)], to: &[(&str, u8)], held: Stage) {
     declare(world, "b", regions(from, None)).unwrap();
     world.advance(5 * SECOND);
-    let moved = Request::DeclareBucket(Bucket::parse("b").unwrap(), regions(to, None));
+    let moved = crate::testbed::declaring(Bucket::parse("b").unwrap(), regions(to, None));
     world.send(id("n1"), moved);
-    while stage(world, "n1") != Some(held) {
+    while stage(world, "n1") != Some(Stage::WritingBoth) {
         if !world.deliver(None) {
             world.advance(SECOND / 1000);
         }
     }
-    world.watch.lose = vec!["Ballot"];
+    if held == Stage::ReadingNew {
+        // n1 must not finish its work in the last stage, or the end would be proposed.
+        world.watch.deaf = vec![(id("n1"), COMMITS)];
+        await_stage(world, "n2", Some(held));
+        (world.watch.deaf, world.watch.lose) = (Vec::new(), [&CATCHING_UP[..], &["ClockHashes", "Clocks"]].concat());
+    } else {
+        world.watch.lose = vec!["Log"];
+    }
     world.advance(15 * SECOND);
     assert_eq!(stage(world, "n1"), Some(held));
 }
@@ -103,7 +111,7 @@ fn a_session_goes_on_when_the_old_owner_is_first_to_hear_that_the_move_has_ended
         client.ask(&mut world, id("n1"), request).unwrap();
     }
     world.watch.lose.clear();
-    world.watch.deaf = vec![(id("n1"), "Topology")];
+    world.watch.deaf = vec![(id("n1"), COMMITS)];
     await_stage(&mut world, "n2", None);
     assert_seen(&mut world, &mut client, id("n1"));
     assert_eq!(stage(&world, "n1"), Some(Stage::ReadingNew));

@@ -71,7 +71,7 @@ fn a_feed_token_from_just_after_the_declaration_survives_a_move() {
 fn writes_also_need_the_new_regions_while_copies_move() {
     let mut world = two_regions();
     declare(&mut world, "carts", regions(&[("eu", 2)], None)).unwrap();
-    let moved = Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("us", 3)], None));
+    let moved = crate::testbed::declaring(Bucket::parse("carts").unwrap(), regions(&[("us", 3)], None));
     world.send(id("n1"), moved);
     let mut answered = Vec::new();
     for number in 0..400 {
@@ -150,7 +150,7 @@ fn copies_leave_no_region_for_a_dark_one() {
     store(&mut world, "n1", "eve", "apple", Options::default()).unwrap();
     let moved = world.send(
         id("n1"),
-        Request::DeclareBucket(Bucket::parse("carts").unwrap(), regions(&[("us", 2)], None)),
+        crate::testbed::declaring(Bucket::parse("carts").unwrap(), regions(&[("us", 2)], None)),
     );
     world.advance(60 * SECOND);
     assert!(world.reply(moved).is_some());
@@ -192,7 +192,10 @@ fn a_plan_says_how_much_moves_to_another_region() {
         ..regions(&[("eu", 3)], None)
     };
     world
-        .ask(id("n2"), Request::DeclareBucket(Bucket::parse("carts").unwrap(), spec))
+        .ask(
+            id("n2"),
+            crate::testbed::declaring(Bucket::parse("carts").unwrap(), spec),
+        )
         .unwrap();
     let Ok(Answer::RingPlan(more)) = world.ask(id("n2"), Request::PlanRing(both)) else {
         panic!("no plan")
@@ -305,7 +308,10 @@ fn buckets_that_are_declared_at_once_get_placements_of_their_own() {
     ];
     let clients = asked.map(|(bucket, node)| {
         let spec = regions(&[("eu", 3), ("us", 3)], None);
-        world.send(id(node), Request::DeclareBucket(Bucket::parse(bucket).unwrap(), spec))
+        world.send(
+            id(node),
+            crate::testbed::declaring(Bucket::parse(bucket).unwrap(), spec),
+        )
     });
     world.advance(10 * SECOND);
     for client in clients {
@@ -327,7 +333,7 @@ fn only_one_of_two_declarations_gets_the_last_placement() {
     }
     let clients = ["eu", "us"].map(|home| {
         let spec = regions(&[("eu", 1), ("us", 1)], Some(home));
-        world.send(id("n1"), Request::DeclareBucket(Bucket::parse(home).unwrap(), spec))
+        world.send(id("n1"), crate::testbed::declaring(Bucket::parse(home).unwrap(), spec))
     });
     world.advance(2 * SECOND);
     let replies = clients.map(|client| world.reply(client).unwrap());
@@ -350,7 +356,7 @@ fn a_move_waits_for_the_ring_only_until_the_next_heartbeats() {
     let carts = Bucket::parse("carts").unwrap();
     let client = world.send(
         id("n1"),
-        Request::DeclareBucket(carts, regions(&[("default", 2)], None)),
+        crate::testbed::declaring(carts, regions(&[("default", 2)], None)),
     );
     world.advance(Duration::from_millis(600));
     assert!(matches!(world.reply(client), Some(Ok(Answer::Bucket(view))) if view.change.is_some()));

@@ -156,14 +156,3 @@ fn losing_the_pinned_region_names_the_buckets_that_lose_their_keys() {
         "{refused:?}"
     );
 }
-
-#[test]
-fn a_deletion_that_is_refused_for_a_missing_node_deletes_nothing() {
-    let mut world = before_the_second_region();
-    change(&mut world, &pinned(&["eu"], add(&NEW)));
-    let bucket = declare(&mut world, "empty", BucketSpec::default()).unwrap().bucket;
-    world.kill(id("n6"));
-    world.advance(10 * SECOND);
-    assert!(world.ask(id("n1"), Request::DropBucket(bucket.clone())).is_err());
-    assert!(world.ask(id("n1"), Request::GetBucket(bucket)).is_ok());
-}

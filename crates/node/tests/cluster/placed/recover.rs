@@ -29,7 +29,7 @@ fn recovery_replaces_a_proposal_of_the_next_stage() {
     let mut world = mostly_eu();
     write_all(&mut world, id("n1"), "v");
     declare(&mut world, "carts", regions(&[("eu", 2), ("us", 1)], None)).unwrap();
-    world.watch.lose.push("Ballot");
+    world.watch.lose.push("Log");
     world.advance(10 * SECOND);
     assert_eq!(stage(&world, "n3"), Some(Stage::ReadingNew));
     world.watch.lose.clear();

@@ -74,10 +74,7 @@ fn advance_to(world: &mut World, wanted: Stage) {
 #[test]
 fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
     let mut world = with_keys(two_regions());
-    let anywhere = BucketSpec {
-        gives_up_regions: true,
-        ..copies(3)
-    };
+    let anywhere = copies(3);
     for (spec, n) in [
         (copies(1), 1),
         (regions(&[("eu", 3), ("us", 2)], None), 5),
@@ -99,26 +96,9 @@ fn a_bucket_that_was_never_declared_goes_through_all_shapes() {
 }
 
 #[test]
-fn giving_up_regions_that_a_bucket_lacks_does_not_reset_its_n() {
-    let mut world = with_keys(World::formed(3));
-    declare(&mut world, "carts", copies(1)).unwrap();
-    settle(&mut world);
-    let without_regions = BucketSpec {
-        gives_up_regions: true,
-        ..BucketSpec::default()
-    };
-    let refusal = declare(&mut world, "carts", without_regions).unwrap_err().to_string();
-    assert!(refusal.contains("name `n`"), "{refusal}");
-    assert_eq!(view(&mut world).n, 1);
-}
-
-#[test]
 fn the_answer_names_a_move_that_keeps_all_owners() {
     let mut world = with_keys(World::formed(3));
-    let anywhere = BucketSpec {
-        gives_up_regions: true,
-        ..copies(3)
-    };
+    let anywhere = copies(3);
     for spec in [regions(&[("default", 3)], None), anywhere] {
         let declared = declare(&mut world, "carts", spec.clone()).unwrap();
         let change = world.node(id("n1")).topology().unwrap().change().unwrap().id;
@@ -233,10 +213,10 @@ fn a_declaration_moves_keys_only_by_what_it_names() {
         "repeating it begins nothing"
     );
     settle(&mut world);
-    for old in [BucketSpec::default(), copies(3)] {
-        let refused = declare(&mut world, "carts", old);
-        assert!(matches!(refused, Err(Failure::BucketHoldsKeys { .. })), "{refused:?}");
-    }
+    assert_eq!(
+        declare(&mut world, "carts", BucketSpec::default()).unwrap().change,
+        None
+    );
     let patch = BucketPatch {
         max_siblings: Patch::Set(9),
         ..BucketPatch::default()
@@ -556,7 +536,6 @@ fn an_old_declaration_undoes_no_move_while_the_bucket_happens_to_be_empty() {
     };
     world.ask(id("n1"), on_key("carts", "k", delete, strict())).unwrap();
     world.advance(2 * SECOND);
-    let refused = declare(&mut world, "carts", BucketSpec::default());
-    assert!(matches!(refused, Err(Failure::RingConflict { .. })), "{refused:?}");
+    declare(&mut world, "carts", BucketSpec::default()).unwrap();
     assert_eq!(view(&mut world).n, 2);
 }

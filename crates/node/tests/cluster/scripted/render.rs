@@ -7,15 +7,17 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Change, ConflictPolicy, Object, Reader, Version};
 use annulus_coordinator::{
-    Answer, BucketConfig, BucketSpec, Condition, Durability, Failure, KeyRequest, ListRequest, Mode, Omit, Operation,
-    Options, Outcome, Reply, Request, Session,
+    Answer, BucketConfig, Condition, Durability, Failure, KeyRequest, ListRequest, Mode, Omit, Operation, Options,
+    Outcome, Reply, Request, Session,
 };
+use annulus_coordinator::{BucketPatch, Patch};
 use annulus_membership::{Formation, Gossip};
+use annulus_metadata::Update;
 use annulus_protocol::{
-    Asks, BallotStep, BucketRecord, Caught, CaughtPart, ClosingStep, Delta, Known, Message, PeerList, PeerRead,
-    PeerWrite, Refusal, WireKey,
+    Asks, BucketRecord, Caught, CaughtPart, ClosingStep, Delta, Known, Message, PeerList, PeerRead, PeerWrite, Refusal,
+    WireKey,
 };
-use annulus_ring::{Bucket, Key, NodeId, Topology};
+use annulus_ring::{Bucket, Key, NodeId};
 use base64::Engine as _;
 
 use super::names::Names;
@@ -35,8 +37,7 @@ impl Names {
             Message::HintTaken { sequence } => return format!("HintTaken {}", self.hint(to, *sequence)),
             Message::Forward(forward) => (forward.id.origin, forward.id.number),
             Message::Forwarded { number, .. } => (to, *number),
-            Message::Declare { request, .. }
-            | Message::Write(PeerWrite { request, .. })
+            Message::Write(PeerWrite { request, .. })
             | Message::Read(PeerRead { request, .. })
             | Message::CatchUp { request, .. }
             | Message::Changes { request, .. }
@@ -70,25 +71,22 @@ impl Names {
     pub(crate) fn details(&mut self, message: &Message) -> String {
         match message {
             Message::Gossip { gossip, .. } => self.gossip(gossip),
-            Message::Topology(bytes) => topology(bytes),
-            Message::Buckets(records) => list(records.iter().map(|record| record.bucket.as_str().to_owned())),
-            Message::Declare { record, .. } => declaration(record),
-            Message::Hold { bucket, .. } | Message::StillHeld { bucket, .. } | Message::Release { bucket, .. } => {
-                bucket.as_str().to_owned()
+            Message::Metadata(_) => "all decisions".to_owned(),
+            Message::Propose(command) | Message::Recover(command) | Message::Decided { command, .. } => {
+                updates(command)
             }
+            Message::Log { envelope, .. } => format!("{:?}", envelope.step),
             Message::Consumers(records) => list(records.iter().map(|record| record.name.as_str().to_owned())),
             Message::Groups(messages) => format!("{} messages", messages.len()),
             Message::Leads(leads) => format!("{} groups", leads.claims.len()),
             Message::Ask(ask) => ask.wish.bucket().to_string(),
             Message::Told { attempt, .. } => format!("attempt {attempt}"),
-            Message::Access(records) => format!("{} records", records.len()),
-            Message::Links(records) => format!("{} links", records.len()),
-            Message::DeclareLink { record, .. } => record.name.to_string(),
+            Message::Revocations(records) => format!("{} records", records.len()),
             Message::LinkProgress(_)
             | Message::ClusterProgress { .. }
             | Message::ListChanged { .. }
             | Message::ChangedListed { .. }
-            | Message::DeclareAccess { .. }
+            | Message::Revoke { .. }
             | Message::Inspect { .. }
             | Message::Inspected { .. } => String::new(),
             Message::DeclareConsumer { record, .. } => record.name.as_str().to_owned(),
@@ -171,15 +169,6 @@ impl Names {
                     let partitions: Vec<String> = partitions.iter().map(ToString::to_string).collect();
                     format!("close [{}]", partitions.join(", "))
                 }
-            },
-            Message::Ballot { epoch, step, .. } => match step {
-                BallotStep::Prepare => format!("for epoch {epoch}"),
-                BallotStep::Accept { topology: bytes } => format!("accept {}", topology(bytes)),
-                BallotStep::Promised { accepted: None } => "promised".to_owned(),
-                BallotStep::Promised { accepted: Some(_) } => "promised, has accepted another one".to_owned(),
-                BallotStep::Accepted => "accepted".to_owned(),
-                BallotStep::Forgotten => "has forgotten its votes".to_owned(),
-                BallotStep::Refused { .. } => "refused: a later ballot has begun".to_owned(),
             },
             Message::HintsWait { offers } => {
                 let shown = offers
@@ -292,7 +281,7 @@ impl Names {
             Request::List(ListRequest {
                 bucket, prefix, limit, ..
             }) => format!("LIST {} prefix={} limit={limit}", bucket.as_str(), quoted(prefix)),
-            Request::DeclareBucket(bucket, spec) => format!("DECLARE {}{}", bucket.as_str(), bucket_spec(spec)),
+            Request::PatchBucket(bucket, spec) => format!("DECLARE {}{}", bucket.as_str(), bucket_spec(spec)),
             Request::DropBucket(bucket) => format!("DROP {}", bucket.as_str()),
             other => format!("{other:?}"),
         }
@@ -374,6 +363,11 @@ impl Names {
             }
             Ok(Answer::Page(found)) => page(&found.keys, found.next.as_deref()),
             Ok(Answer::Bucket(view)) => format!("{} {}", view.bucket.as_str(), bucket_config(&view.config)),
+            Ok(Answer::Unconfirmed { answer, unreached }) => format!(
+                "{}; not confirmed by {}",
+                self.reply(&Ok((**answer).clone())),
+                unreached.join(" ")
+            ),
             Ok(Answer::Dropped) => "dropped".to_owned(),
             Ok(Answer::Ready { .. }) => "ready".to_owned(),
             Ok(other) => format!("{other:?}"),
@@ -469,14 +463,24 @@ fn failed(failure: &Failure) -> String {
     format!("failed: {failure}{outcome}")
 }
 
-fn topology(bytes: &[u8]) -> String {
-    match Topology::decode(bytes) {
-        Ok(topology) => match topology.change() {
+fn updates(command: &bytes::Bytes) -> String {
+    let update = |update: &Update| match update {
+        Update::Ring(topology) => match topology.change() {
             Some(change) => format!("epoch {}, {:?}", topology.epoch(), change.stage),
             None => format!("epoch {}", topology.epoch()),
         },
-        Err(error) => error.to_string(),
-    }
+        Update::Bucket(record) => declaration(record),
+        Update::Seal(bucket) => format!("seal {bucket}"),
+        Update::Unseal(bucket) => format!("unseal {bucket}"),
+        other => format!("{other:?}"),
+    };
+    list(
+        annulus_metadata::Command::decode(command.clone())
+            .unwrap()
+            .updates
+            .iter()
+            .map(update),
+    )
 }
 
 fn declaration(record: &BucketRecord) -> String {
@@ -500,14 +504,21 @@ fn bucket_config(config: &BucketConfig) -> String {
     )
 }
 
-fn bucket_spec(spec: &BucketSpec) -> String {
+fn bucket_spec(spec: &BucketPatch) -> String {
+    fn set<T>(patch: Patch<T>) -> Option<T> {
+        if let Patch::Set(value) = patch {
+            Some(value)
+        } else {
+            None
+        }
+    }
     let shown = [
-        spec.n.map(|n| format!("n={n}")),
-        spec.r.map(|count| format!("r={count}")),
-        spec.w.map(|count| format!("w={count}")),
-        spec.conflicts.map(|policy| format!("conflicts={}", conflicts(policy))),
-        spec.ttl.map(|ttl| format!("ttl={}", time(ttl))),
-        spec.max_siblings.map(|limit| format!("max_siblings={limit}")),
+        set(spec.n).map(|n| format!("n={n}")),
+        set(spec.r).map(|count| format!("r={count}")),
+        set(spec.w).map(|count| format!("w={count}")),
+        set(spec.conflicts).map(|policy| format!("conflicts={}", conflicts(policy))),
+        set(spec.ttl).map(|ttl| format!("ttl={}", time(ttl))),
+        set(spec.max_siblings).map(|limit| format!("max_siblings={limit}")),
     ];
     spaced(shown)
 }

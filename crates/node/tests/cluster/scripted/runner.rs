@@ -385,7 +385,6 @@ impl Runner {
             r, w, mode, durability, ..
         } = words.consistency()?;
         let spec = BucketSpec {
-            gives_up_regions: false,
             n: words.parsed("n", command::number)?,
             regions: None,
             r,
@@ -403,7 +402,7 @@ impl Runner {
             max_siblings: words.parsed("max_siblings", command::number)?,
             consistency: None,
         };
-        self.ask(words, node, Request::DeclareBucket(bucket, spec))
+        self.ask(words, node, crate::testbed::declaring(bucket, spec))
     }
 
     fn members(&mut self, words: &mut Words) -> Result<(), String> {

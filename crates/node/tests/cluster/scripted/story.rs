@@ -54,7 +54,7 @@ impl Story {
 
     pub(super) fn shows(&self, message: &Message) -> bool {
         match message {
-            Message::Gossip { .. } | Message::ClockHashes { .. } => self.verbose,
+            Message::Gossip { .. } | Message::ClockHashes { .. } | Message::Log { .. } => self.verbose,
             Message::Closing { .. } => self.verbose || self.closing,
             _ => true,
         }
@@ -111,7 +111,7 @@ impl Story {
                 let colon = match (message, details.is_empty()) {
                     (_, true) => "",
                     (Message::Write(_) | Message::Read(_) | Message::Forward(_), false) => " ",
-                    (Message::Declare { .. } | Message::List(_), false) => " ",
+                    (Message::List(_), false) => " ",
                     (_, false) => ": ",
                 };
                 let shown = format!("{name} -> {} {title}{colon}{details}", self.names.node(*to));

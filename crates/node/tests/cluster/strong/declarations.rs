@@ -5,6 +5,7 @@ use annulus_coordinator::{KeyRequest, Options};
 use super::*;
 use crate::recovery::{copy, put_back};
 use crate::ring_changes::{await_state, begin, join, names};
+use crate::testbed::DECISIONS;
 
 /// `declarer` begins to delete the bucket, and is gone after each number of milliseconds. In some runs it has stored the record, and in some of these no
 /// other node has. It returns after `meanwhile` and a write in each group. Returns whether some of these writes were acknowledged in the run
@@ -16,7 +17,7 @@ fn interrupt_deletion(members: usize, declarer: &str, meanwhile: impl Fn(&mut Wo
         world.sync_time = Duration::from_millis(4);
         if !is_heard {
             let others = world.nodes().into_iter();
-            world.watch.deaf = others.map(|node| (node, "Declare")).collect();
+            world.watch.deaf = others.map(|node| (node, DECISIONS)).collect();
         }
         world.send(declarer, Request::DropBucket(bucket()));
         world.advance(Duration::from_millis(millis));
@@ -47,13 +48,13 @@ fn interrupt_deletion(members: usize, declarer: &str, meanwhile: impl Fn(&mut Wo
 }
 
 #[test]
-fn interrupted_deletion_holds_writes_through_restarts_and_lost_disks() {
+fn interrupted_deletion_loses_no_write_through_restarts_and_lost_disks() {
     let restart = |world: &mut World| {
         world.kill(id("n2"));
         world.start(id("n2"));
         world.replace(id("n3"), |_| {});
     };
-    assert!(!interrupt_deletion(4, "n4", restart));
+    assert!(interrupt_deletion(4, "n4", restart));
 }
 
 #[test]
@@ -78,26 +79,6 @@ fn deletion_by_a_member_that_is_lost_is_beaten() {
 }
 
 #[test]
-fn failed_deletion_releases_nothing_for_another_one_of_its_node() {
-    let (mut world, node) = (World::strong(3), id("n1"));
-    world.sync_time = Duration::from_millis(4);
-    world.watch.deaf = vec![
-        (id("n2"), "Declare"),
-        (id("n3"), "Declare"),
-        (id("n2"), "Buckets"),
-        (id("n3"), "Buckets"),
-    ];
-    (0..3).for_each(|_| _ = world.send(node, Request::DropBucket(bucket())));
-    world.advance(SECOND / 10);
-    let writes: Vec<u64> = tags()
-        .iter()
-        .map(|tag| world.send(id("n2"), request(vec![put(tag, "1")])))
-        .collect();
-    world.advance(6 * SECOND);
-    assert!(writes.into_iter().all(|write| world.reply(write).unwrap().is_err()));
-}
-
-#[test]
 fn node_that_has_missed_the_declaration_cannot_undo_it() {
     let mut world = World::with(3, |settings| {
         settings.strong_groups = GROUPS;
@@ -108,17 +89,16 @@ fn node_that_has_missed_the_declaration_cannot_undo_it() {
     world.kill(spare);
     world.advance(5 * SECOND);
     let backup = copy(&world, old);
-    world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.ask(node, crate::testbed::declaring(bucket(), spec())).unwrap();
     world.write_all(node, "1");
     world.kill(old);
     put_back(&world, old, backup);
     [old, spare].into_iter().for_each(|node| world.isolate(node));
     [old, spare].into_iter().for_each(|node| world.start(node));
     world.advance(15 * SECOND);
-    let eventual = || Request::DeclareBucket(bucket(), BucketSpec::default());
+    let eventual = || crate::testbed::declaring(bucket(), BucketSpec::default());
     assert!(world.ask(spare, eventual()).is_err());
-    // It is the only node of its region, so it needs no other.
-    world.ask(old, eventual()).unwrap();
+    assert!(world.ask(old, eventual()).is_err());
     world.heal();
     world.advance(10 * SECOND);
     world.kill(node);
@@ -133,8 +113,10 @@ fn world_with_unaware_spare() -> (World, NodeId) {
     join(&mut world, &["n4"]);
     world.isolate(spare);
     world.advance(5 * SECOND);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
-    world.watch.deaf = vec![(spare, "Buckets")];
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
+    world.watch.deaf = vec![(spare, DECISIONS)];
     world.heal();
     world.advance(4 * SECOND);
     (world, spare)
@@ -167,7 +149,7 @@ fn node_that_learns_of_the_declaration_during_a_retry_keeps_its_idempotency_key(
     };
     world.ask(id("n1"), write()).unwrap();
     world.write(id("n1"), put(&key("a"), "2")).unwrap();
-    world.watch.deaf.clear();
+    world.stop_telling(spare);
     world.ask(spare, write()).unwrap();
     assert_eq!(world.read(id("n1"), &key("a")), Ok(Some("2".into())));
 }
@@ -178,7 +160,7 @@ fn declaration_needs_most_members_also_while_regions_are_dark() {
         settings.strong_groups = GROUPS;
         settings.region = settings.name.as_str().to_owned();
     });
-    let (node, declare) = (id("n1"), || Request::DeclareBucket(bucket(), spec()));
+    let (node, declare) = (id("n1"), || crate::testbed::declaring(bucket(), spec()));
     world.ask(node, declare()).unwrap();
     world.kill(id("n2"));
     world.advance(15 * SECOND);
@@ -199,7 +181,9 @@ fn restored_node_does_not_answer_for_a_bucket_that_it_takes_for_eventual() {
     world.kill(spare);
     world.advance(5 * SECOND);
     let backup = copy(&world, old);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     world.write_all(id("n1"), "1");
     ["n1", "n2", "n3"].into_iter().for_each(|node| world.kill(id(node)));
     put_back(&world, old, backup);

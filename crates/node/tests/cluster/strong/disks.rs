@@ -48,9 +48,11 @@ fn a_disk_from_before_the_declaration_does_not_list_the_bucket_as_empty() {
         mode: Some(annulus_coordinator::Mode::Sloppy),
         ..Default::default()
     };
-    world.ask(node, Request::DeclareBucket(bucket(), sloppy)).unwrap();
+    world.ask(node, crate::testbed::declaring(bucket(), sloppy)).unwrap();
     let disk = copy(&world, node);
-    world.ask(others[0], Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(others[0], crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     world.advance(4 * SECOND);
     world.write(others[0], put(&key("a"), "1")).unwrap();
     start_alone(&mut world, node, disk, &others);
@@ -351,7 +353,10 @@ fn writes_of_former_groups_do_not_reach_the_new_ones() {
     let declare = |world: &mut World| {
         let regions = Some(Regions::new([("us", 1)], None).unwrap());
         world
-            .ask(node, Request::DeclareBucket(bucket(), BucketSpec { regions, ..spec() }))
+            .ask(
+                node,
+                crate::testbed::declaring(bucket(), BucketSpec { regions, ..spec() }),
+            )
             .unwrap();
         world.advance(5 * SECOND);
     };

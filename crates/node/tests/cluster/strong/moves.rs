@@ -140,7 +140,7 @@ fn home_leads_and_may_go_dark() {
     let regions = Some(Regions::new([("eu", 2), ("us", 2), ("ap", 1)], Some("us")).unwrap());
     let Ok(Answer::Bucket(view)) = world.ask(
         id("n1"),
-        Request::DeclareBucket(bucket(), BucketSpec { regions, ..spec() }),
+        crate::testbed::declaring(bucket(), BucketSpec { regions, ..spec() }),
     ) else {
         panic!()
     };
@@ -168,7 +168,7 @@ fn unscrubbed(copies: u8) -> World {
         n: Some(copies),
         ..spec()
     };
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec)).unwrap();
+    world.ask(id("n1"), crate::testbed::declaring(bucket(), spec)).unwrap();
     world.advance(4 * SECOND);
     world.write_all(id("n1"), "1");
     world.advance(SECOND);
@@ -233,9 +233,9 @@ fn closed_groups_without_a_bucket_hold_up_nothing() {
     // For a moment, this node then does not know whether the others have its catalog.
     let other = annulus_ring::Bucket::parse("other").unwrap();
     world
-        .ask(node, Request::DeclareBucket(other, BucketSpec::default()))
+        .ask(node, crate::testbed::declaring(other, BucketSpec::default()))
         .unwrap();
-    world.ask(node, Request::DeclareBucket(bucket(), single())).unwrap();
+    world.ask(node, crate::testbed::declaring(bucket(), single())).unwrap();
     world.advance(2 * SECOND);
     world.write_all(node, "1");
 }
@@ -267,7 +267,7 @@ fn full_node_is_relieved_or_replaced() {
 
 fn declare_other(world: &mut World, spec: BucketSpec) -> Result<Answer, Failure> {
     let other = annulus_ring::Bucket::parse("other").unwrap();
-    world.ask(id("n2"), Request::DeclareBucket(other, spec))
+    world.ask(id("n2"), crate::testbed::declaring(other, spec))
 }
 
 #[test]
@@ -278,14 +278,8 @@ fn a_bucket_without_regions_gets_other_copies_and_regions_and_leaves_the_others_
     world.advance(4 * SECOND);
     let in_regions = Regions::new([("default", 4)], None).ok();
     for (n, regions, copies) in [(Some(1), None, 1), (None, in_regions, 4), (Some(2), None, 2)] {
-        let gives_up_regions = regions.is_none();
-        let moved = BucketSpec {
-            n,
-            regions,
-            gives_up_regions,
-            ..spec()
-        };
-        let Ok(Answer::Bucket(view)) = world.ask(id("n1"), Request::DeclareBucket(bucket(), moved)) else {
+        let moved = BucketSpec { n, regions, ..spec() };
+        let Ok(Answer::Bucket(view)) = world.ask(id("n1"), crate::testbed::declaring(bucket(), moved)) else {
             panic!("the bucket does not move to {copies} copies")
         };
         assert!(view.change.is_some());
@@ -305,12 +299,14 @@ fn a_bucket_that_shares_its_groups_says_why_it_does_not_move() {
     });
     declare_other(&mut world, spec()).unwrap();
     world.advance(4 * SECOND);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     world.advance(4 * SECOND);
     world.write(id("n1"), put(&key("kept"), "1")).unwrap();
     let fewer = BucketSpec { n: Some(2), ..spec() };
     let refused = world
-        .ask(id("n1"), Request::DeclareBucket(bucket(), fewer))
+        .ask(id("n1"), crate::testbed::declaring(bucket(), fewer))
         .unwrap_err();
     assert!(refused.to_string().contains("shares its groups"), "{refused}");
 }

@@ -12,7 +12,9 @@ use crate::testbed::{on_key, values};
 #[test]
 fn every_node_serves_all_256_groups() {
     let mut world = World::formed(4);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     let (nodes, mut keys) = (
         world.nodes(),
         Vec::from_iter((0..40).map(|number| format!("k{number}"))),
@@ -218,7 +220,7 @@ fn concurrent_declarations_all_succeed() {
     let nodes = world.nodes();
     let clients: Vec<u64> = nodes
         .iter()
-        .map(|node| world.send(*node, Request::DeclareBucket(bucket(), spec())))
+        .map(|node| world.send(*node, crate::testbed::declaring(bucket(), spec())))
         .collect();
     world.advance(5 * SECOND);
     clients
@@ -276,7 +278,9 @@ fn large_answers_leave_room_for_small_ones() {
 #[test]
 fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
     let mut world = World::on_slow_disks(4, |settings| settings.strong_groups = GROUPS);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     world.advance(4 * SECOND);
     world.write_all(id("n1"), "old");
     world.advance(SECOND);
@@ -291,7 +295,9 @@ fn leaders_and_followers_fetch_the_keys_that_are_not_in_memory() {
 /// Three nodes with a key in each group. The leader of the first group has no key in memory. Returns it, and another node.
 fn with_cold_leader() -> (World, NodeId, NodeId) {
     let mut world = World::on_slow_disks(3, |settings| settings.strong_groups = GROUPS);
-    world.ask(id("n1"), Request::DeclareBucket(bucket(), spec())).unwrap();
+    world
+        .ask(id("n1"), crate::testbed::declaring(bucket(), spec()))
+        .unwrap();
     world.advance(4 * SECOND);
     world.write_all(id("n1"), "v");
     world.advance(SECOND);
@@ -375,7 +381,7 @@ fn a_leader_whose_reads_hang_gives_way_until_they_end() {
 fn leaders_fetch_the_keys_that_expire() {
     let mut world = World::on_slow_disks(1, |settings| settings.strong_groups = GROUPS);
     let node = id("n1");
-    world.ask(node, Request::DeclareBucket(bucket(), spec())).unwrap();
+    world.ask(node, crate::testbed::declaring(bucket(), spec())).unwrap();
     world.advance(4 * SECOND);
     // More than one round reads.
     for name in ["a", "b", "c", "d", "e"] {

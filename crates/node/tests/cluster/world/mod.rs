@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use annulus_causality::Instant;
+use annulus_coordinator::Answer;
 use annulus_coordinator::{Reply, Request};
 use annulus_membership::Contact;
 use annulus_node::{ClientId, Effect, Input, Node, Now, Settings, Severity};
@@ -70,6 +71,8 @@ pub(crate) struct World<W> {
     pub(crate) ahead: BTreeMap<NodeId, i64>,
     /// Answers that the caller has not taken yet, by client.
     pub(crate) replies: BTreeMap<u64, Reply>,
+    /// The nodes that the last reply has named, because they have not confirmed it.
+    pub(crate) unreached: Vec<String>,
     clients: u64,
     now: Duration,
     processes: BTreeMap<NodeId, Process>,
@@ -377,6 +380,11 @@ impl<W: Watch> World<W> {
             // No other cluster answers. The simulator tests linked clusters.
             Effect::Call(_) => {}
             Effect::Reply { id, reply } => {
+                let (reply, unreached) = match reply {
+                    Ok(Answer::Unconfirmed { answer, unreached }) => (Ok(*answer), unreached),
+                    reply => (reply, Vec::new()),
+                };
+                self.unreached = unreached;
                 assert!(self.replies.insert(id.0, reply).is_none(), "a client got two replies");
             }
             Effect::Send { to, message } => self.wire.push_back(Flight {

@@ -13,6 +13,7 @@ use annulus_sorting::Gather as _;
 
 use crate::catalog::{Catalog, ClusterLink, default_config};
 use crate::control::Control;
+use crate::control::changes;
 use crate::control::declaring::{Asked, Copied, Declaring};
 use crate::control::links::Tools;
 use crate::requester::Requester;
@@ -235,12 +236,8 @@ impl Declarations {
     pub(super) fn advance(&mut self, tools: &mut Tools<'_>) {
         let now = tools.control.cluster.now();
         while self.running.len() < MAX_RUNNING {
-            // Strong buckets that are declared at the same time would share their groups.
-            let becomes_strong = |bucket: &Bucket| self.theirs.get(bucket).is_some_and(is_strong);
-            let is_one_strong = self.running.values().any(becomes_strong);
             let is_due = |bucket: &&Bucket| {
-                let must_wait = self.is_running(bucket) || (is_one_strong && becomes_strong(bucket));
-                !must_wait && self.failed.get(*bucket).is_none_or(|failed| failed.retry_at <= now)
+                !self.is_running(bucket) && self.failed.get(*bucket).is_none_or(|failed| failed.retry_at <= now)
             };
             let Some(bucket) = self.waiting.iter().find(is_due).cloned() else {
                 break;
@@ -251,13 +248,13 @@ impl Declarations {
                 continue;
             };
             let number = tools.next_number();
-            let mut declaring = Declaring::new(tools.control.cluster, Requester::Link(number), bucket.clone(), asked);
+            let mut declaring = Declaring::new(tools.control.cluster, bucket.clone(), asked);
             let only_marks = self.new_mark(&tools.control, &bucket).is_some();
             declaring.copied = (!only_marks).then(|| Copied {
                 authored: self.theirs.get(&bucket).map_or(0, |listed| listed.authored),
                 replaced: tools.control.catalog.authored(&bucket),
             });
-            tools.control.resumed.push_back(declaring);
+            changes::begin(&mut tools.control, Requester::Link(number), declaring);
             self.running.insert(number, bucket);
         }
     }
@@ -306,7 +303,7 @@ impl Declarations {
     /// The request that makes a bucket's declaration like the source's. `None` if it is, or if it must stay as it is.
     fn needed(&self, control: &Control<'_>, bucket: &Bucket) -> Option<Asked> {
         let catalog = &*control.catalog;
-        // The mark comes first, because the bucket cannot become strong while a node is down.
+        // The mark comes first, because the bucket may be unable to become strong.
         if let lacks_keys @ Some(_) = self.new_mark(control, bucket) {
             return Some(Asked::Patch(BucketPatch {
                 lacks_keys,

@@ -12,10 +12,10 @@ use super::parts::Part;
 use super::{ClusterRunner, OwnBuckets};
 use crate::catalog::MAX_PARTS;
 use crate::control::Control;
+use crate::control::gossiped::merge_cluster_progress;
 use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
 use crate::control::links::view::{link_warning, waits_for};
-use crate::control::merging::merge_cluster_progress;
 use crate::io::Severity;
 use crate::wording::and;
 
@@ -167,14 +167,20 @@ impl ClusterRunner {
             .runners()
             .filter(|runner| !self.declarations.is_deleted(runner.bucket()))
             .count() as u64;
-        let warning = self.warning(control);
+        let (warning, lacks_accounts) = (self.warning(control), self.lacks_accounts());
         let progress = &mut self.progress;
         (progress.links_version, progress.unchecked) = (catalog.links().version(), unchecked);
         (progress.error, progress.warning, progress.differs) = (error, warning, differs);
-        progress.is_copying = is_copying || !self.declarations.are_done() || (!has_all_parts && is_unsure);
+        progress.is_copying =
+            is_copying || !self.declarations.are_done() || lacks_accounts || (!has_all_parts && is_unsure);
         progress.current_at_ms = progress.current_at_ms.max(current_at_ms);
         (progress.lag_ms, progress.counts, progress.buckets) = (lag_ms, counts, buckets);
         self.advance_order(has_all_parts, misfit);
+    }
+
+    /// Whether the source has sent accounts that are not decided here yet.
+    fn lacks_accounts(&self) -> bool {
+        self.link.accounts && self.agreed.is_some() && self.mark.accounts.is_none()
     }
 
     fn warning(&self, control: &Control<'_>) -> Option<String> {
@@ -228,7 +234,12 @@ impl ClusterRunner {
         self.progress.waits_for = hindrances.into_iter().flatten().next();
         let are_declared = self.declarations.are_done() || self.declarations.error().is_some();
         let are_parts_done = self.runners().all(|runner| runner.task().is_none()) || planted(Mutant::PartsNotAwaited);
-        if has_all_parts && are_parts_done && are_declared && self.progress.waits_for.is_none() {
+        if has_all_parts
+            && are_parts_done
+            && are_declared
+            && !self.lacks_accounts()
+            && self.progress.waits_for.is_none()
+        {
             self.progress.order = order.version;
             if task != LinkTask::Drain {
                 self.progress.verified = self.verified();

@@ -8,10 +8,10 @@ use annulus_protocol::{LinkProgress, Message};
 use crate::catalog::origins::consumer_name;
 use crate::catalog::{Catalog, QUIET_CHECKPOINT};
 use crate::control::Control;
+use crate::control::gossiped::merge_link_progress;
 use crate::control::links::runner::Runner;
 use crate::control::links::view::warning_about_writes;
 use crate::control::links::{HEARTBEAT, Tools};
-use crate::control::merging::merge_link_progress;
 
 /// While keys arrive, the source learns this often how far the link has come.
 const CONFIRM: Duration = Duration::from_secs(5);

@@ -27,20 +27,18 @@ pub(crate) enum Completion {
     CaughtUp { peer: NodeId, request: u64 },
     /// This node's count of the dots from finished incarnations of `peer` is durable here.
     Counted { peer: NodeId },
-    /// A bucket's declaration that this node coordinates is durable here.
+    /// A consumer or a revocation that this node publishes is durable here.
     Declare(TaskId),
     /// This node's vote for the first formation is durable.
     Vote,
-    /// A topology is durable here.
-    Topology { epoch: u64, fingerprint: u64 },
-    /// A vote about the next topology is durable here. The number finds its answer in [`Votes`](crate::cluster::votes::Votes).
-    Voted { number: u64 },
+    /// The metadata and this node's replica of its log are durable, as they were at one more of their changes.
+    Metadata,
     /// What the answer to a request for changes shows is durable here. The number finds the answer in
     /// [`Feeds`](crate::data::feeds::Feeds).
     Changes { number: u64 },
     /// The votes and entries of a group's replica with this ID are durable, up to the ready with this number.
     Logged { group: Group, id: u64, number: u64 },
-    /// A declaration that a peer sent, or a promise to hold back writes for one, is durable here.
+    /// A consumer or a revocation that a peer publishes is durable here.
     PeerDeclare { peer: NodeId, request: u64 },
 }
 
@@ -94,15 +92,10 @@ impl Durable {
         self.has_unawaited
     }
 
-    /// Whether the next batch has a vote, an entry or a topology. Others rely on these, so they must notice if the disk loses them.
+    /// Whether the next batch has a vote, an entry or metadata. Others rely on these, so they must notice if the disk loses them.
     pub(crate) fn has_staged_votes(&self) -> bool {
         let mut staged = self.staged.iter();
-        staged.any(|completion| {
-            matches!(
-                completion,
-                Completion::Voted { .. } | Completion::Topology { .. } | Completion::Logged { .. }
-            )
-        })
+        staged.any(|completion| matches!(completion, Completion::Metadata | Completion::Logged { .. }))
     }
 
     /// Whether this batch survives power loss.
