@@ -163,7 +163,7 @@ impl Bucket {
                 let deleted = client.delete_bucket(&name).await;
                 deleted.map_err(|error| match error.status() {
                     Some(503) => Failure::from(error)
-                        .advise("Deleting a bucket needs all nodes. `annulus status` shows which are down."),
+                        .advise("Deleting a bucket needs most owners of each key, or all nodes if its writes need fewer. `annulus status` shows which are down."),
                     _ => error.into(),
                 })?;
                 warn_of_deletion(&client, &name).await;

@@ -66,7 +66,7 @@ pub(crate) fn of_generation(before: &Metadata) -> Event {
     let why = if before.lineage().is_imported() {
         "it was upgraded"
     } else {
-        "it had lost the majority of its voters"
+        "most of its voters were lost or restored"
     };
     let what = format!("The cluster has begun a new generation, because {why}.");
     event("generation-begun", Vec::new(), what)

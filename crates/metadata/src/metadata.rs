@@ -83,8 +83,8 @@ pub enum Fate {
 }
 
 impl Metadata {
-    /// The metadata of a new cluster. Each founder derives the same, apart from the time. `directory` gives the ID of a founder's replica.
-    pub fn first(ring: Topology, time_ms: u64, directory: impl Fn(NodeId) -> u64) -> Metadata {
+    /// The metadata of a new cluster. Each founder derives the same, apart from the time. `replica_of` gives the ID of a founder's replica.
+    pub fn first(ring: Topology, time_ms: u64, replica_of: impl Fn(NodeId) -> u64) -> Metadata {
         let events = vec![events::of_formation(&ring)];
         let mut metadata = Metadata {
             ring: Some(Arc::new(ring)),
@@ -103,7 +103,7 @@ impl Metadata {
             time_ms,
             events,
         );
-        metadata.choose_founders(directory);
+        metadata.choose_founders(replica_of);
         metadata
     }
 
@@ -114,7 +114,7 @@ impl Metadata {
         &mut self,
         generation: u64,
         command: &Command,
-        directory: impl Fn(NodeId) -> u64,
+        replica_of: impl Fn(NodeId) -> u64,
     ) -> BTreeSet<Part> {
         let (lineage, ended) = (&self.ledger.lineage, self.edition());
         assert_eq!(
@@ -129,15 +129,15 @@ impl Metadata {
         // The declarations that have made these seals can no longer be decided.
         (self.ledger.seals, self.ledger.strong_sealed) = (Vec::new(), 0);
         let changed = self.decide(generation, 1, command);
-        self.choose_founders(directory);
+        self.choose_founders(replica_of);
         changed
     }
 
-    fn choose_founders(&mut self, directory: impl Fn(NodeId) -> u64) {
+    fn choose_founders(&mut self, replica_of: impl Fn(NodeId) -> u64) {
         let voters = self.ring.iter().flat_map(|ring| ring.voters());
         let founder = |node: NodeId| Member {
             node: node.0,
-            id: directory(node),
+            id: replica_of(node),
         };
         self.ledger.founders = voters.map(founder).collect();
         assert!(!self.ledger.founders.is_empty(), "a log without voters decides nothing");

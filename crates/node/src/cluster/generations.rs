@@ -13,6 +13,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_membership::{Edition, Timing};
 use annulus_metadata::Lineage;
+use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
 
 use crate::cluster::{Cluster, records};
@@ -103,7 +104,7 @@ impl Cluster {
 
     fn note_edition_of(&mut self, peer: NodeId, edition: Edition, serves: bool) {
         let (known, now) = (self.generations.strangers.remove(&peer), self.now.monotonic);
-        let is_stranger = peer != self.me && self.lineage.is_foreign(edition);
+        let is_stranger = peer != self.me && self.lineage.is_foreign(edition) && !planted(Mutant::ForeignMetadataTaken);
         if is_stranger {
             let stranger = Stranger {
                 edition,

@@ -84,7 +84,7 @@ struct Change {
     step: Step,
     /// The nodes that have not stored its last decision.
     unreached: Vec<String>,
-    /// Whether a command of it was decided, so that its node has all decisions from before the request.
+    /// Whether it may answer from this node's metadata: a command of it was decided, or no client relies on the answer.
     is_current: bool,
 }
 
@@ -217,7 +217,7 @@ impl Change {
                     let (stored, behind): (BTreeSet<NodeId>, BTreeSet<NodeId>) = cluster
                         .reachable_nodes()
                         .partition(|node| cluster.has_stored(*node, *edition));
-                    // A new generation begins with the metadata that nodes have applied, and not with their entries.
+                    // A new generation begins with the metadata that nodes have applied, and not with their entries. So at least two disks must have it.
                     let is_safe = 2 * cluster.voters().iter().filter(|voter| stored.contains(voter)).count()
                         > cluster.voters().len();
                     if !behind.is_empty() && !is_over && !(is_safe && *since + SPREAD <= now) {

@@ -25,8 +25,8 @@ use crate::control::ring_change::update;
 
 /// A declaration stops waiting so long before its time is over, so that it can still end its seal.
 const UNSEAL_BEFORE: Duration = Duration::from_millis(300);
-const RING_IS_CHANGING: &str = "the ring is changing, and the bucket can get another shape only afterwards; \
-                                `annulus ring changes` shows what the change waits for";
+const RING_IS_CHANGING: &str = "the ring is changing, and a bucket can get its own shape or its own groups only afterwards; \
+                                `annulus ring changes` shows what the change waits for, and `annulus ring cancel` ends it";
 
 /// What a client wants.
 #[derive(Debug)]

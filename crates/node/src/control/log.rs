@@ -56,7 +56,7 @@ pub(crate) struct Log {
     election: Option<Election>,
     /// Whether this node has begun the generation, and has yet to send it to its peers.
     has_begun_generation: bool,
-    /// Since when it has been handing its leadership over, or has seen that the leader does not take a step that is due.
+    /// Since when it has waited for its successor, for a step of the leader, or for news of the voters.
     waits_since: Option<Instant>,
     /// Until when a leader repeats what it has committed, because that message may have been lost.
     repeats_until: Instant,
@@ -153,7 +153,7 @@ impl Log {
         }
     }
 
-    /// Stages the replica, and waits until that is durable together with the present metadata.
+    /// Stages the replica. [`Log::on_durable`] follows once that and the present metadata are on disk.
     fn store(&mut self, cluster: &Cluster, store: &mut Store, ready: Option<u64>, proposer: Option<NodeId>) {
         let record = (self.generation, (self.replica.state().clone(), self.replica.entries()));
         store.put(LOG, &encoded(|out| record.put(out)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use annulus_membership::{Edition, Founder};
 use annulus_metadata::{Metadata, Part, Update};
+use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
 use annulus_ring::{MachineName, NodeId, Partitions, Stage, Topology, plan};
 use bytes::Bytes;
@@ -95,7 +96,7 @@ pub(crate) fn on_metadata(control: &mut Control<'_>, from: NodeId, bytes: Bytes)
     control.cluster.lineage().includes(edition)
 }
 
-/// A node without data can take another ring, but only in another epoch. So it asks for one.
+/// Warns of a ring that cannot be taken. A node outside both rings asks for the same ring in the next epoch instead, because it can take that.
 fn on_contradiction(control: &mut Control<'_>, from: NodeId, theirs: &Metadata) {
     let Some((own, ring)) = control.cluster.topology().zip(theirs.ring()) else {
         return;
@@ -140,7 +141,7 @@ pub(super) fn compare_metadata(control: &mut Control<'_>, peer: NodeId, theirs: 
     let is_behind = if theirs.generation == own.generation {
         lineage.is_imported() || (theirs.generation == settled.generation && theirs.index < settled.index)
     } else {
-        lineage.includes(theirs)
+        lineage.includes(theirs) || planted(Mutant::ForeignMetadataTaken)
     };
     if is_behind && control.log.has_stored_generation() && !control.cluster.gives_way() {
         control.catalog.send_metadata(control.outbox, peer);

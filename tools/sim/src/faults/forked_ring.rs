@@ -33,6 +33,8 @@ pub(crate) struct Forks {
     /// The generations that such nodes have begun.
     generations: BTreeSet<u64>,
     deciders: BTreeSet<usize>,
+    /// The deciders that have died before their step.
+    dead: BTreeSet<usize>,
 }
 
 impl Forks {
@@ -97,7 +99,8 @@ impl Fault for ForkedRing {
             ..RECOVERS_AT => {}
             RECOVERS_AT => recover_alone(world, decider),
             DIES_AT => {
-                if world.watch.forks.deciding.take().is_some() {
+                world.watch.forks.deciding.take_if(|node| *node == decider);
+                if !world.watch.forks.dead.remove(&decider) {
                     put_down(world, decider, Death::Killed);
                 }
                 mend(world, connections_of(world, decider));
@@ -160,6 +163,7 @@ pub(crate) fn on_decision(world: &mut World, node: usize) {
         .take_if(|decider| *decider == node && has_gone_on)
         .is_some()
     {
+        forks.dead.insert(node);
         put_down(world, node, Death::Killed);
     }
 }

@@ -53,11 +53,11 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
     if may_have_voters && recovery.is_none() && !control.log.has_waited(cluster, true) {
         return;
     }
-    let directory = |node| ids.iter().find(|(member, _)| *member == node).map_or(0, |(_, id)| *id);
+    let replica_of = |node| ids.iter().find(|(member, _)| *member == node).map_or(0, |(_, id)| *id);
     let command = recovery.unwrap_or_else(|| command(control, None, Vec::new()));
     let generation = control.rng.random_range(2..1 << 48);
     change_metadata(control, command.by, |metadata| {
-        metadata.begin_generation(generation, &command, directory)
+        metadata.begin_generation(generation, &command, replica_of)
     });
     control.log.has_begun_generation = true;
 }
