@@ -29,7 +29,7 @@ struct ForwardWork {
     request: KeyRequest,
     /// The dot, timestamp and expiry of a write. `None` for other requests.
     identity: Option<Box<WriteIdentity>>,
-    /// The version of the bucket's declaration that decided all this. See [`hear_declarations`](crate::control::gossiped::hear_declarations).
+    /// The version of the bucket's declaration that decided all this.
     declared: u64,
     partition: PartitionId,
     /// The nodes that can be asked to coordinate. The next one is last.
