@@ -61,7 +61,11 @@ impl Strong {
         world.watch_old_disks();
         if self.rng.random_bool(0.1) {
             let node = self.rng.random_range(0..world.count());
-            self.ask(world, node, Request::Replication, Due::Look);
+            // A node that has given up all others in a generation of its own rightly closes its groups.
+            let running = world.processes[node].node.as_ref();
+            if !running.is_some_and(|node| world.watch.forks.contains(node.metadata())) {
+                self.ask(world, node, Request::Replication, Due::Look);
+            }
         }
     }
 
