@@ -54,7 +54,7 @@ pub struct Edition {
     pub generation: u64,
     /// The last decision's place in that log.
     pub index: u64,
-    /// A random number of that decision. It shows if voters whose disks were all rolled back have decided the same place again.
+    /// A random number of that decision. It tells apart two decisions with the same index, which rolled-back disks can cause.
     pub mark: u16,
 }
 

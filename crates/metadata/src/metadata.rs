@@ -224,8 +224,8 @@ impl Metadata {
     }
 
     fn remember(&mut self, decision: Decision, time_ms: u64, events: Vec<Event>) {
-        let (ledger, before) = (&mut self.ledger, decision.edition);
-        let before = std::mem::replace(&mut ledger.lineage.edition, before);
+        let ledger = &mut self.ledger;
+        let before = std::mem::replace(&mut ledger.lineage.edition, decision.edition);
         debug_assert!(
             before != decision.edition && ledger.lineage.includes(before),
             "a decision is final"

@@ -86,7 +86,7 @@ impl ControlPlane {
     pub(crate) fn react(&mut self, control: &mut Control<'_>) {
         if control.store.failure().is_some() {
             control.end_all();
-            control.log.has_work |= control.log.notices_failure(control.cluster);
+            control.log.has_work |= control.log.must_report_failure(control.cluster);
             self.overviews.end_all(control);
         }
         loop {

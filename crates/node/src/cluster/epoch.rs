@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// What a peer has said, unless that proves nothing. One with later metadata sends it soon. One with an epoch that all members had left has lost its disk.
+    /// What a peer has said, if it confirms this node's epoch. It does not if the peer has later metadata, or an epoch that shows that its disk is an old copy.
     fn agreement_of(&self, peer: NodeId) -> Option<&HeardEpoch> {
         let known_by_all = self.topology()?.known_by_all();
         let heard = self.epoch_confirmation.heard.get(&peer);

@@ -217,13 +217,13 @@ impl Change {
                     let (stored, behind): (BTreeSet<NodeId>, BTreeSet<NodeId>) = cluster
                         .reachable_nodes()
                         .partition(|node| cluster.has_stored(*node, *edition));
-                    // A new generation begins with the metadata that nodes have applied, and not with their entries. So at least two disks must have it.
-                    let is_safe = 2 * cluster.voters().iter().filter(|voter| stored.contains(voter)).count()
+                    let has_majority = 2 * cluster.voters().iter().filter(|voter| stored.contains(voter)).count()
                         > cluster.voters().len();
-                    if !behind.is_empty() && !is_over && !(is_safe && *since + SPREAD <= now) {
+                    if !behind.is_empty() && !is_over && !(has_majority && *since + SPREAD <= now) {
                         return None;
                     }
-                    if !is_safe && stored.len() < 2 && cluster.voters().len() > 1 {
+                    // A new generation keeps only applied decisions, so at least two nodes must have applied this one.
+                    if !has_majority && stored.len() < 2 && cluster.voters().len() > 1 {
                         return Some(Err(too_late(Outcome::Unknown)));
                     }
                     (self.unreached, self.is_current) = (cluster.names_outside(&stored), true);
@@ -233,7 +233,7 @@ impl Change {
         }
     }
 
-    /// Other answers name these nodes themselves, or lead to the progress of a change.
+    /// Adds the unreached nodes to a client's answer about a bucket or a link. Answers about accounts and removed links have them already.
     fn with_unreached(&mut self, answer: Answer) -> Answer {
         let unreached = std::mem::take(&mut self.unreached);
         let is_plain = matches!(answer, Answer::Bucket(_) | Answer::Dropped | Answer::Link(_));
@@ -244,7 +244,7 @@ impl Change {
         Answer::Unconfirmed { answer, unreached }
     }
 
-    /// A node that may be behind must not even refuse a change, or say that it is not needed. It first lets the log decide an empty command.
+    /// Asks the wish for its next step. An answer without a decision could come from outdated metadata, so an empty command goes through the log first.
     fn plan(&mut self, control: &mut Control<'_>, news: News) -> Result<Next, Failure> {
         let is_first = matches!(news, News::Nothing);
         let next = self.wish.next(control, news);

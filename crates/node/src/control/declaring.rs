@@ -39,13 +39,13 @@ pub(crate) enum Asked {
 
 /// How the bucket gets the shape that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Reshape {
     /// It must be empty.
-    Short,
+    IfEmpty,
     /// It moves unless it is empty.
-    ShortOrMoves,
+    IfEmptyElseMove,
     /// It keeps the number of its placement, and moves if it has another shape.
-    Moves,
+    Move,
 }
 
 /// The [`BucketRecord::authored`] of a declaration that a link copies, and of the one that it replaces. A copy must never look later than its
@@ -65,7 +65,7 @@ pub(crate) struct Declaring {
     pub(crate) copied: Option<Copied>,
     /// When it stops waiting.
     deadline: Instant,
-    /// Whether the short way has failed.
+    /// Whether the bucket could not be shown to be empty, so that it must move.
     must_move: bool,
     /// The index of the seal that it has made.
     seal: Option<u64>,
@@ -184,7 +184,10 @@ impl Declaring {
             Needs::Nothing if plan.changes_nothing => return self.answer(control, config, None),
             Needs::Nothing => (None, None),
             Needs::Topology(next) => {
-                let change = next.change().filter(|_| plan.way == Way::Moves).map(|change| change.id);
+                let change = next
+                    .change()
+                    .filter(|_| plan.reshape == Reshape::Move)
+                    .map(|change| change.id);
                 (Some(update(control, *next)), change)
             }
             Needs::TopologyFirst(next) => return Next::Propose(vec![update(control, *next)]),
@@ -217,16 +220,16 @@ impl Declaring {
         if unaware.is_empty() || (writes_to_majority(cluster, &config) && partitions.all(has_majority)) {
             return Ok(());
         }
-        Err(without(cluster, unaware.len()))
+        Err(too_many_away(cluster, unaware.len()))
     }
 
     fn list(&self, control: &Control<'_>, plan: &Plan) -> Result<Next, Failure> {
         let cluster = &*control.cluster;
-        let asks_all = plan.way != Way::Moves && cluster.members_if_all_reachable().is_some();
-        if plan.way != Way::Moves
+        let asks_all = plan.reshape != Reshape::Move && cluster.members_if_all_reachable().is_some();
+        if plan.reshape != Reshape::Move
             && !may_check_emptiness(cluster, &control.catalog.bucket_config(cluster, &self.bucket))
         {
-            return Err(without(
+            return Err(too_many_away(
                 cluster,
                 cluster.count_members(|member| !cluster.is_reachable(member)),
             ));
@@ -256,7 +259,7 @@ impl Declaring {
             (Ok(_), _) if let Some(lost) = plan.unconfirmed_loss.clone() => Failure::NeedsConfirmation { bucket, lost },
             (Ok(_), _) => Failure::BucketHoldsKeys {
                 bucket,
-                detail: why_keys_prevent(control, &plan.record, plan.way).into(),
+                detail: why_keys_prevent(control, &plan.record, plan.reshape).into(),
             },
             (Err(_), Some((follower, _))) => {
                 let reason = format!(
@@ -278,11 +281,12 @@ impl Declaring {
 
     /// A declaration that could also move its bucket leaves half of its time for that.
     fn has_time(&self, control: &Control<'_>, plan: &Plan) -> bool {
-        plan.way != Way::ShortOrMoves || control.cluster.now() + patience(control.cluster) / 2 < self.deadline
+        plan.reshape != Reshape::IfEmptyElseMove
+            || control.cluster.now() + patience(control.cluster) / 2 < self.deadline
     }
 
     fn move_or_fail(&mut self, control: &mut Control<'_>, plan: &Plan, failure: Failure) -> Result<Next, Failure> {
-        if plan.way != Way::ShortOrMoves {
+        if plan.reshape != Reshape::IfEmptyElseMove {
             return Err(failure);
         }
         (self.must_move, self.is_empty) = (true, false);
@@ -307,13 +311,13 @@ fn writes_to_majority(cluster: &Cluster, config: &BucketConfig) -> bool {
 }
 
 /// The refusal if so many members that are away may have keys of the bucket, or take some.
-fn without(cluster: &Cluster, away: usize) -> Failure {
+fn too_many_away(cluster: &Cluster, away: usize) -> Failure {
     let all = cluster.member_count();
     cluster.too_few_members(all, all.saturating_sub(away), Outcome::None)
 }
 
 /// Tells the client why a bucket that has keys cannot get this record, and what to do.
-fn why_keys_prevent(control: &Control<'_>, record: &BucketRecord, way: Way) -> &'static str {
+fn why_keys_prevent(control: &Control<'_>, record: &BucketRecord, reshape: Reshape) -> &'static str {
     let present = control.catalog.bucket_config(control.cluster, &record.bucket).placement;
     let mut placements = control.catalog.placements(control.cluster);
     let shares_placement =
@@ -323,7 +327,9 @@ fn why_keys_prevent(control: &Control<'_>, record: &BucketRecord, way: Way) -> &
         Some(config) if config.placement.is_strong() != present.is_strong() => {
             "`consistency` can change only while it is empty; declare another bucket, and copy the keys with `annulus bucket copy`"
         }
-        Some(_) if way == Way::Moves => "while it has keys, `conflicts` can change only between `siblings` and `lww`",
+        Some(_) if reshape == Reshape::Move => {
+            "while it has keys, `conflicts` can change only between `siblings` and `lww`"
+        }
         Some(_) if present.is_strong() && !present.is_definable() => {
             "this strong bucket shares its groups with others, because too many had their own when it was declared, so `n` and `regions` can change only while it is empty; declare another \
              bucket, and copy the keys with `annulus bucket copy`"

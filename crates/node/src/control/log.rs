@@ -131,7 +131,7 @@ impl Log {
         self.replica.config().votes(self.replica.id())
     }
 
-    /// Until then, a power loss would let this node begin another generation, so no peer may hear of this one.
+    /// Whether the generation is on disk. Peers must not hear of it earlier: after a power loss, this node would begin a second one.
     pub(super) fn has_stored_generation(&self) -> bool {
         self.durable.edition.generation == self.generation
     }
@@ -139,7 +139,7 @@ impl Log {
     /// What this node tells its peers.
     pub(super) fn advertised(&self, cluster: &Cluster, store: &Store) -> Advertised {
         let role = if store.failure().is_some() || cluster.awaits_later_members() || !self.has_stored_generation() {
-            // No generation may begin yet.
+            // A generation begins only if all members are learners, so this holds it back.
             Role::Voter
         } else if self.replica.is_established() {
             Role::Leader(self.replica.term())
@@ -240,7 +240,7 @@ impl Log {
     }
 
     /// Whether clients or peers have yet to be told that the disk has failed.
-    pub(super) fn notices_failure(&self, cluster: &Cluster) -> bool {
+    pub(super) fn must_report_failure(&self, cluster: &Cluster) -> bool {
         !self.changes.is_empty()
             || cluster
                 .advertised(cluster.me())
@@ -414,9 +414,10 @@ fn decode_open(control: &Control<'_>, bytes: Bytes) -> Option<Command> {
 
 /// Appends a command if this node leads. Its proposer finds the outcome in its own metadata, and sends it again if there is none.
 pub(crate) fn on_propose(control: &mut Control<'_>, bytes: Bytes) {
-    let waiting = || control.log.replica.unapplied();
-    let has_room = waiting().all(|entry| *entry != bytes) && waiting().map(Bytes::len).sum::<usize>() < KEPT_BYTES;
-    if control.log.replica.is_leader() && has_room && decode_open(control, bytes.clone()).is_some() {
+    let replica = &control.log.replica;
+    let is_new = replica.unapplied().all(|entry| *entry != bytes);
+    let has_room = replica.unapplied().map(Bytes::len).sum::<usize>() < KEPT_BYTES;
+    if replica.is_leader() && is_new && has_room && decode_open(control, bytes.clone()).is_some() {
         control.log.replica.propose(bytes);
         control.log.has_work = true;
     }

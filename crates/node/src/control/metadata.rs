@@ -96,7 +96,7 @@ pub(crate) fn on_metadata(control: &mut Control<'_>, from: NodeId, bytes: Bytes)
     control.cluster.lineage().includes(edition)
 }
 
-/// Warns of a ring that cannot be taken. A node outside both rings asks for the same ring in the next epoch instead, because it can take that.
+/// Handles a ring that this node cannot take. A node outside both rings proposes the peer's ring for the next epoch, and takes it then. Others warn.
 fn on_contradiction(control: &mut Control<'_>, from: NodeId, theirs: &Metadata) {
     let Some((own, ring)) = control.cluster.topology().zip(theirs.ring()) else {
         return;
@@ -117,7 +117,7 @@ fn on_contradiction(control: &mut Control<'_>, from: NodeId, theirs: &Metadata) 
     }
 }
 
-/// The cases in which editions do not show that a peer's ring contradicts this node's.
+/// Whether a peer's ring is compatible with this node's. These checks cover what editions cannot show.
 fn may_take_ring(control: &Control<'_>, from: NodeId, theirs: &Topology) -> bool {
     let (cluster, me) = (&*control.cluster, control.cluster.me());
     let Some(own) = cluster.topology() else { return true };

@@ -11,14 +11,14 @@ use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::bucket::bucket_view;
 use crate::control::bucket_config::{declared_config, declared_shape, has_several_regions, unnamed_w};
-use crate::control::declaring::{Asked, Declaring, Way};
+use crate::control::declaring::{Asked, Declaring, Reshape};
 use crate::control::ring_change::placing::{Needs, Placing, needs_of_removal, place};
 use crate::wording::and;
 
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) record: BucketRecord,
-    pub(super) way: Way,
+    pub(super) reshape: Reshape,
     pub(super) needs: Needs,
     pub(super) changes_nothing: bool,
     pub(super) changes_placement: bool,
@@ -39,32 +39,36 @@ pub(super) fn plan(control: &mut Control<'_>, declaring: &Declaring) -> Result<P
     }
     let present = catalog.bucket_config(cluster, bucket);
     let (mut unconfirmed_loss, mut lacks_keys) = (None, false);
-    let (config, way, needs) = match &declaring.asked {
+    let (config, reshape, needs) = match &declaring.asked {
         Asked::Removal if catalog.buckets().config(bucket).is_none() => {
             return Err(Failure::NoSuchBucket {
                 bucket: bucket.as_str().into(),
             });
         }
-        Asked::Removal => (None, Way::Short, needs_of_removal(control, bucket)?),
+        Asked::Removal => (None, Reshape::IfEmpty, needs_of_removal(control, bucket)?),
         Asked::Patch(patch) => {
             let spec = patched(cluster, catalog, bucket, patch.clone())?;
             catalog
                 .check_bucket_limits(bucket)
                 .map_err(|detail| Failure::LimitReached { detail })?;
-            let Placing { way, placement, needs } = place(control, bucket, &spec, declaring.must_move)?;
+            let Placing {
+                reshape,
+                placement,
+                needs,
+            } = place(control, bucket, &spec, declaring.must_move)?;
             let config = with_kept_levels(declared_config(cluster, &spec, placement)?, patch, &present);
             let shape = cluster
                 .formed()?
                 .topology
                 .final_ring()
                 .shape_of_bucket(bucket, present.placement);
-            if let Some(shape) = shape.filter(|_| patch.keeps_copies && way == Way::Moves) {
+            if let Some(shape) = shape.filter(|_| patch.keeps_copies && reshape == Reshape::Move) {
                 unconfirmed_loss = loss(&shape, &declared_shape(cluster, &spec)?);
             }
             lacks_keys = patch
                 .lacks_keys
                 .unwrap_or_else(|| will_lack_keys(catalog, bucket, &config));
-            (Some(config), way, needs)
+            (Some(config), reshape, needs)
         }
     };
     let changes_placement = changes_placement(cluster, catalog, bucket, config.as_ref());
@@ -95,9 +99,9 @@ pub(super) fn plan(control: &mut Control<'_>, declaring: &Declaring) -> Result<P
     };
     Ok(Plan {
         changes_nothing: known.is_some_and(|known| (&known.config, known.lacks_keys) == (&record.config, lacks_keys)),
-        must_be_empty: way != Way::Moves || changes_type || unconfirmed_loss.is_some(),
+        must_be_empty: reshape != Reshape::Move || changes_type || unconfirmed_loss.is_some(),
         record,
-        way,
+        reshape,
         needs,
         changes_placement,
         unconfirmed_loss,

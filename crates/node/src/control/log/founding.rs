@@ -47,10 +47,10 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
         .iter()
         .map(|member| (*member, cluster.advertised(*member).unwrap_or_default().replica))
         .collect();
-    // If the voters that this node knows are all there, it may only lack the gossip that says so.
+    // A majority of the known voters still has its disks. Their gossip may only be late, so give them time to say that they vote.
     let config = log.replica.config();
     let may_have_voters = !config.voters.is_empty() && config.has_majority(|voter| !log.is_gone(cluster, voter));
-    if may_have_voters && recovery.is_none() && !control.log.has_waited(cluster, true) {
+    if may_have_voters && recovery.is_none() && !control.log.advance_wait(cluster, true) {
         return;
     }
     let replica_of = |node| ids.iter().find(|(member, _)| *member == node).map_or(0, |(_, id)| *id);

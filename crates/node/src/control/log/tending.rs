@@ -18,14 +18,14 @@ use crate::control::ring_change::{next_stage, update};
 pub(super) const TEND_AFTER: Duration = Duration::from_millis(50);
 
 /// A leader goes on if its successor has not taken over in this time. And a voter asks to lead if the leader has not taken a step for so long.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LONGEST_WAIT: Duration = Duration::from_secs(2);
 
 impl Log {
-    /// Whether `waits` has been true at each call for [`PATIENCE`]. Then the time begins again.
-    pub(super) fn has_waited(&mut self, cluster: &Cluster, waits: bool) -> bool {
+    /// Starts or continues a wait, or ends it if `waits` is false. Returns true once it has lasted [`LONGEST_WAIT`], and then starts again.
+    pub(super) fn advance_wait(&mut self, cluster: &Cluster, waits: bool) -> bool {
         self.waits_since = waits.then(|| self.waits_since.unwrap_or(cluster.now()));
         self.waits_since
-            .take_if(|since| *since + PATIENCE <= cluster.now())
+            .take_if(|since| *since + LONGEST_WAIT <= cluster.now())
             .is_some()
     }
 
@@ -84,9 +84,9 @@ pub(super) fn tend(control: &mut Control<'_>) -> bool {
     };
     let is_due = log.votes() && due_stage(control).is_some();
     let (cluster, log) = (&*control.cluster, &mut *control.log);
-    let is_overdue = log.has_waited(cluster, is_due);
+    let is_overdue = log.advance_wait(cluster, is_due);
     let (config, id) = (log.replica.config(), log.replica.id());
-    // A leader that leaves cannot finish moving the log. And one that does not reach a member cannot see that this has done its work.
+    // Take over from a leader that is leaving the voters, or that does not see that the stage is finished.
     if config.stays(id) && (is_overdue || config.voters.iter().all(|voter| voter.node != leader.0)) {
         log.replica.ask_to_lead(leader.0);
     } else if cluster.voters().contains(&cluster.me()) && config.members().all(|member| member.id != id) {
@@ -131,7 +131,7 @@ fn lead(control: &mut Control<'_>) -> bool {
         voters,
         needs_epoch: false,
     };
-    if log.has_waited(cluster, log.replica.is_handing_over()) {
+    if log.advance_wait(cluster, log.replica.is_handing_over()) {
         log.replica.cancel_handover();
     }
     log.replica.reconfigure(&wanted, is_reachable);

@@ -13,7 +13,7 @@ use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::bucket_config::{declared_config, declared_shape};
-use crate::control::declaring::{Way, may_check_emptiness};
+use crate::control::declaring::{Reshape, may_check_emptiness};
 use crate::control::ring_change::founding::{plan_reuse, with_new_groups};
 use crate::control::ring_change::moving::{Move, Planned, is_alone, plan_moves};
 use crate::control::ring_change::plan::{describe_plan, moves};
@@ -38,13 +38,13 @@ pub(crate) enum Needs {
 /// How a declaration gets its shape.
 #[derive(Debug)]
 pub(crate) struct Placing {
-    pub(crate) way: Way,
+    pub(crate) reshape: Reshape,
     /// `None` stands for the placement that its `n` says.
     pub(crate) placement: Option<Placement>,
     pub(crate) needs: Needs,
 }
 
-/// `must_move` rules out the short way, if there is another one.
+/// With `must_move`, the bucket is moved if it can be, even if it may be empty.
 pub(crate) fn place(
     control: &Control<'_>,
     bucket: &Bucket,
@@ -78,7 +78,7 @@ pub(crate) fn place(
         }
         Needs::Nothing if is_at_rest(topology) => found(topology.next_epoch())?,
         Needs::Nothing => Needs::EndOfChange,
-        Needs::Topology(next) if placing.way == Way::Moves => Needs::Topology(next),
+        Needs::Topology(next) if placing.reshape == Reshape::Move => Needs::Topology(next),
         Needs::Topology(next) if is_at_rest(&next) && !next.is_founded(placement) => found(*next)?,
         Needs::Topology(next) => Needs::TopologyFirst(next),
         needs => needs,
@@ -99,7 +99,7 @@ fn place_by_shape(
     let placement = ring.layout().placement_of(bucket, config.placement);
     let present = ring.shape_of(placement);
     let moving = |needs| Placing {
-        way: Way::Moves,
+        reshape: Reshape::Move,
         placement: Some(placement),
         needs,
     };
@@ -123,8 +123,16 @@ fn place_by_shape(
             Err(Failure::LimitReached { .. }) if may_move => {}
             planned => {
                 let (placement, needs) = planned?;
-                let way = if may_move { Way::ShortOrMoves } else { Way::Short };
-                return Ok(Placing { way, placement, needs });
+                let reshape = if may_move {
+                    Reshape::IfEmptyElseMove
+                } else {
+                    Reshape::IfEmpty
+                };
+                return Ok(Placing {
+                    reshape,
+                    placement,
+                    needs,
+                });
             }
         }
     }

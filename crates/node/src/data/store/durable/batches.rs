@@ -31,7 +31,7 @@ pub(crate) enum Completion {
     Declare(TaskId),
     /// This node's vote for the first formation is durable.
     Vote,
-    /// The metadata and this node's replica of its log are durable, as they were at one more of their changes.
+    /// The next change of the metadata, or of this node's replica of the log, is durable.
     Metadata,
     /// What the answer to a request for changes shows is durable here. The number finds the answer in
     /// [`Feeds`](crate::data::feeds::Feeds).
