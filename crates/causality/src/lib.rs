@@ -34,7 +34,6 @@ mod token;
 mod total;
 mod typed;
 mod version;
-mod void;
 
 pub use abridged::Abridged;
 pub use birth::{Birth, Origin, Replaced};
@@ -56,4 +55,3 @@ pub use typed::{
     MAX_ENTRIES, MAX_FIELD_BYTES,
 };
 pub use version::{MAX_REVISION, Version};
-pub use void::Side;

@@ -17,7 +17,7 @@ use crate::clocks::clock_hash;
 use crate::engine::EngineError;
 use crate::index::Liveness;
 use crate::record;
-use crate::replica::{Sender, parse_listed};
+use crate::replica::parse_listed;
 
 /// Default limit of hints for one owner: 256 MiB.
 pub const DEFAULT_HINT_LIMIT_BYTES: u64 = 256 << 20;
@@ -53,8 +53,6 @@ pub struct Hint {
     pub object: Object,
     /// The deadline in milliseconds since the Unix epoch. After it, the hint may be delivered to any other owner.
     pub expires_wall_ms: u64,
-    /// [`Sender::Outdated`] if it was [marked](crate::Replica::mark_hints_outdated).
-    pub sender: Sender,
 }
 
 /// A hint whose deadline has passed.
@@ -196,11 +194,6 @@ pub(crate) struct Hints {
     /// The join of all hints of some keys that have [`MANY_HINTS`]. Otherwise each request for a busy key would read them all.
     joins: RefCell<BTreeMap<Bytes, Object>>,
     next_sequence: u64,
-    /// Hints with smaller numbers are *inherited*: they were on the disk when the replica was opened. They keep their numbers, so that they can be
-    /// marked as outdated later.
-    inherited_below: u64,
-    /// Hints with smaller numbers are outdated.
-    outdated_below: u64,
     pub(crate) limit_bytes: u64,
 }
 
@@ -213,8 +206,6 @@ impl Default for Hints {
             by_write: BTreeSet::new(),
             joins: RefCell::default(),
             next_sequence: 1,
-            inherited_below: 0,
-            outdated_below: 0,
             limit_bytes: DEFAULT_HINT_LIMIT_BYTES,
         }
     }
@@ -224,35 +215,6 @@ impl Hints {
     /// The next sequence number. None is used twice while the replica is open.
     pub(crate) fn next_sequence(&self) -> u64 {
         self.next_sequence
-    }
-
-    /// Call this when the replica is opened.
-    pub(crate) fn mark_inherited(&mut self) {
-        self.inherited_below = self.next_sequence;
-    }
-
-    pub(crate) fn is_inherited(&self, sequence: u64) -> bool {
-        sequence < self.inherited_below
-    }
-
-    /// The limit for [`Hints::mark_outdated`] that covers all inherited hints. `None` if it would mark no further hint.
-    pub(crate) fn end_of_inherited(&self) -> Option<u64> {
-        let sequences = self.outdated_below..self.inherited_below;
-        let mut owners = self.owners.values();
-        let has_any =
-            !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some());
-        has_any.then_some(self.inherited_below)
-    }
-
-    /// Marks the hints with smaller numbers than `below`.
-    pub(crate) fn mark_outdated(&mut self, below: u64) {
-        self.outdated_below = below;
-        self.next_sequence = self.next_sequence.max(below);
-        self.joins.get_mut().clear();
-    }
-
-    pub(crate) fn is_outdated(&self, sequence: u64) -> bool {
-        sequence < self.outdated_below
     }
 
     /// Marks a sequence number as used by a damaged record.
@@ -293,9 +255,7 @@ impl Hints {
         let scope = Bytes::from(hint.address.scope());
         let of_scope = self.by_scope.entry(scope.clone()).or_default();
         of_scope.insert((owner, sequence), Liveness::of(&hint.delta));
-        if !self.is_outdated(sequence)
-            && let Some(joined) = self.joins.get_mut().get_mut(&scope)
-        {
+        if let Some(joined) = self.joins.get_mut().get_mut(&scope) {
             *joined = std::mem::take(joined).join(hint.delta.clone());
         }
         let write = hash_of_write(&scope, &hint.dots);
@@ -351,7 +311,7 @@ impl Hints {
         let of_owner = of_scope.range((owner, 0)..=(owner, u64::MAX)).rev();
         let mut sequences = of_owner.map(|((_, sequence), _)| *sequence).take(MAX_LOOKED_BACK);
         sequences.find(|sequence| {
-            let entry = self.entry(owner, *sequence).filter(|_| !self.is_inherited(*sequence));
+            let entry = self.entry(owner, *sequence);
             entry.is_some_and(|entry| entry.folds_by == Some(actor))
         })
     }
@@ -414,7 +374,7 @@ impl Hints {
         hints.map(|(.., sequence)| *sequence)
     }
 
-    /// The join of all hints for a key that are not outdated. `read` returns the delta of an owner's hint.
+    /// The join of all hints for a key. `read` returns the delta of an owner's hint.
     pub(crate) fn joined(
         &self,
         scope: &[u8],
@@ -424,10 +384,7 @@ impl Hints {
             return Ok(joined.clone());
         }
         let mut joined = Object::default();
-        for (owner, sequence) in self
-            .of_scope(scope)
-            .filter(|(_, sequence)| !self.is_outdated(*sequence))
-        {
+        for (owner, sequence) in self.of_scope(scope) {
             joined = joined.join(read(owner, sequence)?);
         }
         if self.by_scope.get(scope).is_some_and(|hints| hints.len() >= MANY_HINTS) {
@@ -466,7 +423,6 @@ impl Hints {
         *self = Hints {
             limit_bytes: self.limit_bytes,
             next_sequence: self.next_sequence,
-            inherited_below: self.inherited_below,
             ..Hints::default()
         };
     }

@@ -43,7 +43,7 @@ pub use index::{Deletion, Page};
 pub use log::{Cause, Done, LogBatch, LogEntry};
 pub use replica::{
     Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, GroupEntry, GroupState, IndexPage, LayoutError,
-    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Sample, Scrubbed, Sender, StoredGroup,
+    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Sample, Scrubbed, StoredGroup,
     StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,
 };
 pub use transaction::{Frontier, KeyWrite, Writes};

@@ -28,7 +28,6 @@ mod shelf;
 mod spares;
 mod splitting;
 mod supply;
-mod voided;
 mod volume;
 
 use std::cell::RefCell;
@@ -56,7 +55,6 @@ use self::recovery::RecoveringPartitions;
 pub use self::sampling::Sample;
 pub use self::scrub::Scrubbed;
 use self::spares::Spares;
-pub use self::voided::Sender;
 pub use self::volume::Volume;
 use crate::batch_times::BatchTimes;
 use crate::clocks::Clocks;
@@ -203,8 +201,6 @@ pub struct Replica<E> {
     abandoned: Abandoned,
     shelf: PartitionMap<shelf::Shelved>,
     spares: Spares,
-    /// See [`Replica::note_real_removals`]. They are rare, and kept only in memory.
-    real_removals: BTreeMap<Bytes, CausalContext>,
     next_batch: u64,
     /// See [`Replica::set_last_stamp`].
     last_stamp: Option<Timestamp>,
@@ -257,7 +253,6 @@ impl<E: Engine> Replica<E> {
             abandoned: Abandoned::default(),
             shelf: PartitionMap::default(),
             spares: Spares::default(),
-            real_removals: BTreeMap::new(),
             next_batch: 1,
             last_stamp: None,
             layout_known: false,
@@ -270,7 +265,6 @@ impl<E: Engine> Replica<E> {
             digests: Digests::default(),
         };
         replica.reload()?;
-        replica.hints.mark_inherited();
         Ok(replica)
     }
 
@@ -288,7 +282,6 @@ impl<E: Engine> Replica<E> {
         self.digests = Digests::default();
         self.log = LogWriter::default();
         self.streams.clear();
-        self.real_removals.clear();
         self.clear_shelf();
         let loaded = self
             .load_layout()

@@ -173,7 +173,7 @@ impl JoinedKeys {
                 None => without.push(index),
             }
             if let Some(address) = node.hinted.remove(key) {
-                add(node.replica.all_hinted(&address), &mut joined)?;
+                add(node.replica.hinted(&address), &mut joined)?;
             }
         }
         for node in without.into_iter().map(|index| &self.nodes[index]) {

@@ -65,7 +65,11 @@ fn hello() -> impl Strategy<Value = Hello> {
             cluster,
             record,
             seen,
-            witnessed: disk.map(|(incarnation, batch)| Witnessed { incarnation, batch }),
+            witnessed: disk.map(|(incarnation, batch)| Witnessed {
+                incarnation,
+                batch,
+                lost_at: batch / 3,
+            }),
             clock: Instant::from_nanos(clock),
             wall: WallClock {
                 millis: wall,

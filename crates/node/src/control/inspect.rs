@@ -219,7 +219,7 @@ fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
         hinted: control
             .store
             .replica()
-            .all_hinted(&address)
+            .hinted(&address)
             .map(|object| Outline::of(&object))
             .unwrap_or_default(),
         hinted_for: control.store.replica().hinted_owners(&address).into_iter().collect(),

@@ -41,7 +41,7 @@ use self::frozen::Frozen;
 use self::giving_back::Doubt;
 use self::heard::HeardClocks;
 use self::last_copies::UncheckedCopies;
-use self::losses::{KnownLosses, Loss};
+use self::losses::KnownLosses;
 use self::objects::HANDOFF_INTERVAL;
 use self::records::Memory;
 use self::region_lag::RegionLags;
@@ -78,7 +78,7 @@ pub(crate) struct Store {
     doubt: Doubt,
     pub(super) unchecked_copies: UncheckedCopies,
     stragglers: Stragglers,
-    pub(super) witness: Witness,
+    pub(crate) witness: Witness,
     pub(super) losses: KnownLosses,
     /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
     history_from: u64,
@@ -130,11 +130,8 @@ impl Store {
             history_from,
             gap_since_ms,
             is_whole,
-        } = Memory::load(&replica)?;
+        } = Memory::load(&replica, cluster)?;
         replica.set_log_limit(cluster.settings().max_log_entries);
-        if cluster.waits_after_restore() {
-            replica.mark_hints_outdated();
-        }
         witness.end_incarnation(last_incarnation, replica.last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
         let is_member = cluster
@@ -177,7 +174,7 @@ impl Store {
         store.retain_history(cluster, catalog);
         if store.replica.is_any_recovering() {
             // The replica may have found damage while it was opened.
-            store.note_loss(Loss::Certain);
+            store.note_own_loss(cluster);
         }
         store.unconfirm_after_start(cluster, is_whole);
         store.open_all_gaps(cluster, gap_since_ms);

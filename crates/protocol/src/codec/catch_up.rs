@@ -22,7 +22,11 @@ impl Wire for PartitionId {
     }
 }
 
-wire_struct!(Witnessed { incarnation, batch });
+wire_struct!(Witnessed {
+    incarnation,
+    batch,
+    lost_at
+});
 
 wire_struct!(PartitionClock {
     partition,
@@ -45,11 +49,7 @@ wire_struct!(CaughtObject {
     object
 });
 
-wire_struct!(Caught {
-    partition,
-    part,
-    is_recovering
-});
+wire_struct!(Caught { partition, part });
 
 wire_enum!(CaughtPart {
     0 => Refused,

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use annulus_causality::{CausalContext, Object, Side};
+use annulus_causality::{CausalContext, Object};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, PartitionId, Placement};
 use bytes::Bytes;
 
 use super::keys::{address_of, first_key, placement_of};
 use super::{
-    ApplyError, Brought, Replica, SCOPE_OFFSET, Sender, Source, check_clock, check_plausible, object_key, position_of,
+    ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_clock, check_plausible, object_key, position_of,
 };
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{self, SUB_RANGES, first_position, sub_range_of, sub_ranges};
@@ -208,7 +208,6 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         clock: &CausalContext,
         objects: Vec<Supplied>,
-        sender: Sender,
     ) -> Result<(), ApplyError> {
         self.check()?;
         let is_here = |supplied: &Supplied| supplied.address.partition == partition;
@@ -219,7 +218,7 @@ impl<E: Engine> Replica<E> {
             .collect::<Result<Vec<_>, _>>()?;
         let joined = here
             .into_iter()
-            .map(|supplied| self.join_supplied(partition, supplied, clock, sender));
+            .map(|supplied| self.join_supplied(partition, supplied, clock));
         let joined = joined.collect::<Result<Vec<_>, _>>()?;
         self.incorporate_all(partition, &joined);
         for Joined { key, before, after, .. } in joined {
@@ -254,11 +253,10 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         supplied: Supplied,
         clock: &CausalContext,
-        sender: Sender,
     ) -> Result<Joined, ApplyError> {
         let dots = brought(supplied.dots, &supplied.object)?;
         let key = object_key(&supplied.address);
-        let (before, after) = self.joined(partition, &key, supplied.object.fill(clock), sender)?;
+        let (before, after) = self.joined(partition, &key, supplied.object.fill(clock))?;
         Ok(Joined {
             key,
             dots,
@@ -407,7 +405,6 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         sent: &[u64; SUB_RANGES],
         mut part: Streamed,
-        sender: Sender,
     ) -> Result<StreamedPart, ApplyError> {
         self.check()?;
         check_clock(&part.clock)?;
@@ -435,7 +432,7 @@ impl<E: Engine> Replica<E> {
         let until = &part.until;
         let is_last = until.is_none();
         let end = until.clone().unwrap_or_else(|| self.partition_end(partition));
-        let joined = self.join_piece(partition, part, &end, sender)?;
+        let joined = self.join_piece(partition, part, &end)?;
         self.incorporate_all(partition, &joined);
         if !clock.is_subset(self.clocks.get(partition)) {
             let known = KnownRange {
@@ -475,13 +472,7 @@ impl<E: Engine> Replica<E> {
 
     /// Joins a piece with the stored objects between its beginning and `end`. The result includes objects that only this replica
     /// has. Does not stage anything.
-    fn join_piece(
-        &self,
-        partition: PartitionId,
-        part: Streamed,
-        end: &Bytes,
-        sender: Sender,
-    ) -> Result<Vec<Joined>, ApplyError> {
+    fn join_piece(&self, partition: PartitionId, part: Streamed, end: &Bytes) -> Result<Vec<Joined>, ApplyError> {
         let (mut held, _) = self.frames(partition, &part.from, end, usize::MAX)?;
         let mut known = KnownCache::default();
         let mut joined = Vec::with_capacity(part.objects.len());
@@ -495,16 +486,7 @@ impl<E: Engine> Replica<E> {
                 .remove(&key)
                 .map_or(Ok(Object::default()), |frame| read_object(&key, frame))?;
             let known = known.of(self, partition, &key);
-            let ours = Side {
-                object: &before,
-                clock: known,
-            };
-            let theirs = Side {
-                object: &object,
-                clock: &part.clock,
-            };
-            let after = self.join_around_void_write(partition, &key, ours, theirs, sender);
-            let after = after.unwrap_or_else(|| before.clone().join_stripped(known, object, &part.clock));
+            let after = before.clone().join_stripped(known, object, &part.clock);
             // Keep the piece's clock as context of live versions: the clock added at the end of the stream may not cover
             // everything they replaced.
             let after = if after.versions().is_empty() {

@@ -10,7 +10,7 @@ use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, p
 use annulus_ring::{Address, Group, PartitionId, Placement};
 use bytes::Bytes;
 
-use super::{ApplyError, Replica, Sender, Source};
+use super::{ApplyError, Replica, Source};
 use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 use crate::transaction::{Frontier, KeyWrite, Writes};
@@ -134,14 +134,8 @@ impl<E: Engine> Replica<E> {
                 let versions = version.map(|version| (dot, version)).into_iter().collect();
                 let delta = Object::new(versions, after.dots_until(group, dot.counter));
                 let source = if is_expiry { Source::Expiry } else { Source::Unknown };
-                self.apply_delta(
-                    &address,
-                    delta,
-                    &CausalContext::from_iter([dot]),
-                    source,
-                    Sender::Current,
-                )
-                .map(drop)
+                self.apply_delta(&address, delta, &CausalContext::from_iter([dot]), source)
+                    .map(drop)
             };
             result = result.and(applied);
         }

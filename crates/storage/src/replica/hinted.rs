@@ -3,17 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_varint};
+use annulus_causality::{CausalContext, DecodeError, Object, Reader};
 use annulus_ring::{Address, Layout, NodeId};
 use bytes::Bytes;
 
-use super::{Replica, Sender};
+use super::Replica;
 use crate::engine::{Engine, EngineError, Space};
 use crate::hints::{self, Hint, HintCount, HintError, OverdueHint, StoredHint};
 use crate::record;
-
-/// The hints with smaller sequence numbers than this record's are outdated. New hints get larger numbers, so the record can stay.
-const OUTDATED: &[u8] = b"outdated-hints";
 
 impl<E: Engine> Replica<E> {
     /// Loads the hints. Damaged ones are remembered and skipped, so that the others can still be delivered.
@@ -32,30 +29,7 @@ impl<E: Engine> Replica<E> {
                 }
             }
             ControlFlow::Continue(())
-        })?;
-        let decode = |payload| record::decode(Space::Meta, OUTDATED, payload, |reader| reader.varint("sequence"));
-        let payload = self.staged.read(&self.engine, Space::Meta, OUTDATED);
-        match payload.and_then(|payload| payload.map(decode).transpose()) {
-            Ok(below) => self.hints.mark_outdated(below.unwrap_or(0)),
-            // Any of them may be outdated.
-            Err(EngineError::Damaged { .. }) => self.stage_outdated(self.hints.next_sequence()),
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// Marks the hints that were on the disk when the replica was opened. Call it if the cluster may have gone on without this disk: the hints may then
-    /// have [void writes](annulus_causality::Side::may_have_void_write). They are still delivered, but [`Replica::hinted`] leaves them out.
-    pub fn mark_hints_outdated(&mut self) {
-        if let Some(below) = self.hints.end_of_inherited() {
-            self.stage_outdated(below);
-        }
-    }
-
-    fn stage_outdated(&mut self, below: u64) {
-        self.hints.mark_outdated(below);
-        let frame = record::seal(Space::Meta, OUTDATED, |out| put_varint(out, below));
-        self.staged.put(Space::Meta, Bytes::from_static(OUTDATED), frame);
+        })
     }
 
     /// Stores a hint: `delta`, filled, is what the owner will join. Returns the hint's sequence number. If `delta` has versions of other
@@ -94,14 +68,7 @@ impl<E: Engine> Replica<E> {
     /// # Errors
     /// As [`Replica::hint`].
     pub fn copy_hint(&mut self, hint: &Hint, owner: NodeId, expires_wall_ms: u64) -> Result<u64, HintError> {
-        let sequence = if self.hints.is_inherited(hint.sequence) {
-            // This takes the place of an earlier copy that is damaged.
-            self.damaged_hints.get_mut().remove(&hints::key(owner, hint.sequence));
-            self.forget_hint(owner, hint.sequence);
-            hint.sequence
-        } else {
-            self.hints.next_sequence()
-        };
+        let sequence = self.hints.next_sequence();
         let hint = StoredHint {
             address: hint.address.clone(),
             dots: hint.dots.clone(),
@@ -172,11 +139,6 @@ impl<E: Engine> Replica<E> {
                 dots,
                 object,
                 expires_wall_ms,
-                sender: if self.hints.is_outdated(sequence) {
-                    Sender::Outdated
-                } else {
-                    Sender::Current
-                },
             });
         }
         Ok(found)
@@ -243,17 +205,7 @@ impl<E: Engine> Replica<E> {
         self.hints.of_scope(&address.scope()).map(|(owner, _)| owner).collect()
     }
 
-    /// Joins all hints for a key, also outdated ones.
-    pub fn all_hinted(&self, address: &Address) -> Result<Object, EngineError> {
-        self.check()?;
-        let scope = address.scope();
-        let mut hints = self.hints.of_scope(&scope);
-        hints.try_fold(Object::default(), |joined, (owner, sequence)| {
-            Ok(joined.join(self.stored_hint(owner, sequence)?.delta))
-        })
-    }
-
-    /// Joins the hints for a key that are not [outdated](Replica::mark_hints_outdated). Without any, returns an empty object.
+    /// Joins the hints for a key. Without any, returns an empty object.
     pub fn hinted(&self, address: &Address) -> Result<Object, EngineError> {
         self.check()?;
         self.hints.joined(&address.scope(), |owner, sequence| {

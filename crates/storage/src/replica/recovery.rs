@@ -142,9 +142,6 @@ impl<E: Engine> Replica<E> {
         if !std::mem::take(&mut self.has_recovering_changed) {
             return;
         }
-        if !self.is_any_recovering() {
-            self.real_removals.clear();
-        }
         let frame = record::seal(Space::Meta, RECOVERING, |out| self.recovering.encode(out));
         self.staged.put(Space::Meta, Bytes::from_static(RECOVERING), frame);
     }

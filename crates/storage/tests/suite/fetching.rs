@@ -8,7 +8,7 @@ use annulus_causality::{Actor, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, EngineError, EngineSize, Space, Stored, Syncer, Visit};
-use annulus_storage::{Engine, Fetch, Fetched, Replica, Sender, StreamRequest, StreamedPart};
+use annulus_storage::{Engine, Fetch, Fetched, Replica, StreamRequest, StreamedPart};
 use bytes::Bytes;
 
 /// About a hundred in each sub-range.
@@ -123,7 +123,7 @@ fn stream(sender: &Replica<SlowEngine>, in_memory: &InMemory, receiver: &mut Rep
         let mut room = STEP_BYTES;
         fetched.push(sender.fetch_stream(partition(), from.as_ref(), room).len());
         let piece = sender.stream(partition(), from.as_ref(), &fingerprints, &mut room);
-        let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap(), Sender::Current);
+        let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap());
         if applied.unwrap() == StreamedPart::Done {
             assert_eq!(receiver.fingerprints(partition()), sender.fingerprints(partition()));
             return fetched;

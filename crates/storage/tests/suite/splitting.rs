@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version
 use annulus_ring::{Address, Bucket, Key, Layout, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, Sender, StreamRequest, StreamedPart};
+use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart};
 use bytes::Bytes;
 
 const DECLARED: Placement = Placement::anywhere(3);
@@ -76,11 +76,7 @@ fn stream(sender: &Replica<MemoryEngine>, receiver: &mut Replica<MemoryEngine>, 
         let part = sender
             .stream(partition, from.as_ref(), &fingerprints, &mut 100)
             .unwrap();
-        if receiver
-            .apply_streamed(partition, &fingerprints, part, Sender::Current)
-            .unwrap()
-            == StreamedPart::Done
-        {
+        if receiver.apply_streamed(partition, &fingerprints, part).unwrap() == StreamedPart::Done {
             return;
         }
     }

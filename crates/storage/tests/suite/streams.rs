@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, Sender, StreamRequest, StreamedPart, Supply};
+use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, Supply};
 use bytes::Bytes;
 
 fn dot(node: u64, counter: u64) -> Dot {
@@ -70,9 +70,7 @@ fn stream_piece(
     let part = sender
         .stream(partition, from.as_ref(), &fingerprints, &mut 100)
         .unwrap();
-    receiver
-        .apply_streamed(partition, &fingerprints, part, Sender::Current)
-        .unwrap()
+    receiver.apply_streamed(partition, &fingerprints, part).unwrap()
 }
 
 /// The sender is itself in the middle of a stream, so it knows of the replaced value only from a known range.
@@ -157,11 +155,7 @@ fn a_stream_ends_although_its_partition_is_written_to() {
         let StreamRequest { from, fingerprints } = receiver.stream_request(home);
         let part = sender.stream(home, from.as_ref(), &fingerprints, &mut 1000).unwrap();
         (0..8).for_each(|_| write(&mut [&mut sender, &mut receiver]));
-        if receiver
-            .apply_streamed(home, &fingerprints, part, Sender::Current)
-            .unwrap()
-            == StreamedPart::Done
-        {
+        if receiver.apply_streamed(home, &fingerprints, part).unwrap() == StreamedPart::Done {
             break;
         }
     }
@@ -328,9 +322,7 @@ fn a_long_log_sends_each_key_once_however_often_it_was_written() {
             panic!("the log names all writes");
         };
         sent += objects.len();
-        receiver
-            .apply_supply(partition, &clock, objects, Sender::Current)
-            .unwrap();
+        receiver.apply_supply(partition, &clock, objects).unwrap();
     }
     assert_eq!(sent, addresses.len());
     assert_eq!(receiver.fingerprints(partition), sender.fingerprints(partition));
@@ -428,9 +420,7 @@ fn a_busy_key_takes_several_pages_and_no_replaced_value_returns_between_them() {
         let Supply::Objects { clock, objects, .. } = supply else {
             panic!("the log names all writes");
         };
-        receiver
-            .apply_supply(partition, &clock, objects, Sender::Current)
-            .unwrap();
+        receiver.apply_supply(partition, &clock, objects).unwrap();
         let late = deltas.pop().unwrap();
         receiver.apply(&address, late, &CausalContext::new()).unwrap();
         assert_eq!(receiver.read(&address).unwrap().versions(), latest.versions());

@@ -16,7 +16,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
 use annulus_sorting::{Gather as _, Order as _};
-use annulus_storage::{Brings, Hint, OverdueHint, Sender};
+use annulus_storage::{Brings, Hint, OverdueHint};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -227,7 +227,6 @@ impl Handoff {
                 Message::Hint {
                     sequence: hint.sequence + offset,
                     delta: Arc::new(delta),
-                    is_outdated: hint.sender == Sender::Outdated,
                 },
             );
             if planted(Mutant::HintForgottenWhenSent) {
@@ -288,7 +287,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
                 taken += usize::from(reassign_hint(cx, hint).is_some());
             } else if cx
                 .store
-                .apply(cluster, cx.outbox, &hint.address, hint.object, &hint.dots, hint.sender)
+                .apply(cluster, cx.outbox, &hint.address, hint.object, &hint.dots)
                 .is_ok()
             {
                 cx.store.replica.forget_hint(me, sequence);
@@ -379,15 +378,9 @@ fn reassign_hint(cx: &mut Context<'_>, hint: OverdueHint) -> Option<usize> {
     }
     if recipients.contains(&cluster.me()) {
         let Hint {
-            address,
-            dots,
-            object,
-            sender,
-            ..
+            address, dots, object, ..
         } = stored;
-        cx.store
-            .apply(cluster, cx.outbox, &address, object, &dots, sender)
-            .ok()?;
+        cx.store.apply(cluster, cx.outbox, &address, object, &dots).ok()?;
     }
     cx.store.replica.forget_hint(owner, sequence);
     cx.outbox.counters.hints_reassigned += 1;
@@ -451,7 +444,7 @@ pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<Hint
     cx.outbox.send(from, Message::HintsWanted { sequences });
 }
 
-pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta, is_outdated: bool) {
+pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta) {
     let cluster = cx.cluster;
     let Some(address) = cx.store.address_of(cluster, &delta.at) else {
         return;
@@ -466,10 +459,9 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
         return;
     }
     observe_stamps(cx, delta);
-    let sender = if is_outdated { Sender::Outdated } else { Sender::Current };
     match cx
         .store
-        .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots, sender)
+        .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots)
     {
         Ok(()) => {
             cx.outbox.counters.hints_taken += 1;

@@ -10,7 +10,6 @@ use annulus_coordinator::{
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
-use annulus_storage::Sender;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -592,14 +591,9 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
     if stale.contains(&cluster.me()) {
         // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
         // owner meanwhile, there is nothing to repair.
-        let _ = cx.store.apply(
-            cluster,
-            cx.outbox,
-            address,
-            delta.object.clone(),
-            &delta.dots,
-            Sender::Current,
-        );
+        let _ = cx
+            .store
+            .apply(cluster, cx.outbox, address, delta.object.clone(), &delta.dots);
     }
     send_unasked(cluster, cx.outbox, stale, &delta);
 }

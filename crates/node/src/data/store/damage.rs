@@ -13,7 +13,6 @@ use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
 use crate::io::Severity;
 use crate::outbox::Outbox;
@@ -72,7 +71,7 @@ impl Store {
              caught up with all other owners. That happens automatically."
         );
         outbox.warn_once("damaged", text);
-        self.note_loss(Loss::Certain);
+        self.note_own_loss(cluster);
         self.doubt_data(cluster);
         self.recover(cluster, outbox, partition);
         Failure::Damaged {
@@ -119,6 +118,7 @@ impl Store {
         if dropped.is_empty() {
             return;
         }
+        self.supersede_copies(cluster);
         outbox.counters.damaged += dropped.len() as u64;
         outbox.counters.hints_lost += dropped.len() as u64;
         let name = |owner: &Option<NodeId>| owner.map_or("an unknown owner".to_owned(), |owner| cluster.name_of(owner));
@@ -152,9 +152,8 @@ impl Store {
     pub(crate) fn recover_all(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
         self.unconfirm_all(cluster);
         self.replica.recover_all();
-        self.replica.mark_hints_outdated();
         self.recovery.has_begun_for_all = true;
-        self.note_loss(Loss::Certain);
+        self.note_own_loss(cluster);
         self.doubt_data(cluster);
         self.history_from = cluster.incarnation();
         records::put_history_from(&mut self.replica, cluster.incarnation());

@@ -42,6 +42,7 @@ impl Store {
         let seen = Witnessed {
             incarnation: place.incarnation,
             batch: place.batch.saturating_sub(1),
+            lost_at: 0,
         };
         // A place from before that belongs to another directory, or peers have told this one that it is outdated.
         let first = self.witness.last_batches().keys().next();

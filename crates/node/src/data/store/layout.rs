@@ -6,7 +6,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Dividing, NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::LayoutError;
 
-use crate::cluster::{Cluster, records};
+use crate::cluster::Cluster;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
 
@@ -74,9 +74,7 @@ impl Store {
         let defined = topology.defined_since(before);
         let takes_back = is_undone(topology) && !is_undone(before) && !planted(Mutant::NothingTakenBack);
         if is_left_behind(before, topology, cluster.me()) {
-            records::put_given_up(&mut self.replica);
-            self.is_given_up = true;
-            return;
+            return self.give_up();
         }
         let held = cluster.held();
         let takes_over = |partition: &PartitionId| {

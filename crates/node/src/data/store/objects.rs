@@ -7,7 +7,7 @@ use annulus_causality::{CausalContext, Object};
 use annulus_coordinator::Failure;
 use annulus_protocol::{Delta, DeltaKind, WireKey};
 use annulus_ring::{Address, NodeId, PartitionId, Topology};
-use annulus_storage::{Applied, ApplyError, EngineError, HintError, Sender};
+use annulus_storage::{Applied, ApplyError, EngineError, HintError};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -99,10 +99,9 @@ impl Store {
         address: &Address,
         delta: Object,
         dots: &CausalContext,
-        sender: Sender,
     ) -> Result<(), Failure> {
         check_may_apply(cluster, address)?;
-        let applied = self.replica.apply_from(sender, address, delta, dots);
+        let applied = self.replica.apply(address, delta, dots);
         self.check_applied(cluster, outbox, address, applied).map(drop)
     }
 

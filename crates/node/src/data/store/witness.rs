@@ -6,6 +6,9 @@
 //!
 //! Comparing less is not enough. A node on an old copy takes a new incarnation, too, so incarnations alone show nothing. And an
 //! old copy may have written more batches since, so the number of its newest batch shows nothing either.
+//!
+//! An old copy recovers what it lacks, unless it is *superseded*: its node has lost data since, and has gone on. The copy may then have a write that a
+//! ballot has closed out. A join would drop that write together with the value that it had replaced. So such a directory never serves again.
 
 mod reports;
 
@@ -14,6 +17,8 @@ use annulus_ring::{NodeId, Topology};
 
 pub(crate) use self::reports::Witness;
 use crate::cluster::Cluster;
+use crate::cluster::records::put_given_up;
+use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
 
 impl Store {
@@ -22,6 +27,25 @@ impl Store {
         if self.witness.update_peer(peer, said) {
             records::put_witness(&mut self.replica, self.witness.peers());
         }
+    }
+
+    /// This node has lost records of its partitions.
+    pub(super) fn note_own_loss(&mut self, cluster: &Cluster) {
+        self.note_loss(Loss::Certain);
+        self.supersede_copies(cluster);
+    }
+
+    /// Copies of this directory from before now may have writes that the cluster gives up.
+    pub(super) fn supersede_copies(&mut self, cluster: &Cluster) {
+        let lost_at = self.version_after(cluster, self.witness.lost_at());
+        self.witness.set_lost_at(lost_at);
+        records::put_lost_at(&mut self.replica, lost_at);
+    }
+
+    /// This directory never serves again.
+    pub(crate) fn give_up(&mut self) {
+        put_given_up(&mut self.replica);
+        self.is_given_up = true;
     }
 
     /// Whether a peer has seen a later state of this directory. If so, the caller must recover what the directory lacks.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{CausalContext, Instant};
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
-use annulus_storage::{ApplyError, Sender, StreamRequest, Streamed, StreamedPart, Supplied};
+use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -231,16 +231,7 @@ impl CatchUp {
 
     /// `sent` are the fingerprints that the request contained.
     fn take_part(&mut self, cx: &mut Context<'_>, from: NodeId, sent: &[u64; SUB_RANGES], caught: Caught) {
-        let Caught {
-            partition,
-            part,
-            is_recovering,
-        } = caught;
-        let sender = if is_recovering {
-            Sender::Outdated
-        } else {
-            Sender::Current
-        };
+        let Caught { partition, part } = caught;
         let cluster = cx.cluster;
         if !cluster.holds(partition) {
             return;
@@ -272,7 +263,7 @@ impl CatchUp {
             }
             CaughtPart::Objects { clock, objects, more } => {
                 let objects = addressed(cluster, cx.outbox, partition.placement, objects);
-                let taken = cx.store.replica.apply_supply(partition, &clock, objects, sender);
+                let taken = cx.store.replica.apply_supply(partition, &clock, objects);
                 taken.map(|()| !more)
             }
             CaughtPart::Streamed {
@@ -287,7 +278,7 @@ impl CatchUp {
                     until,
                     objects: addressed(cluster, cx.outbox, partition.placement, objects),
                 };
-                let taken = cx.store.replica.apply_streamed(partition, sent, part, sender);
+                let taken = cx.store.replica.apply_streamed(partition, sent, part);
                 if let Some(co_owner) = self.peers.get_mut(&from) {
                     co_owner.wants.on_piece(partition);
                 }

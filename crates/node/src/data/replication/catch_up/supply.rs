@@ -104,11 +104,7 @@ impl CatchUp {
             } else {
                 CaughtPart::Refused
             };
-            caught.push(Caught {
-                partition,
-                part,
-                is_recovering: cx.store.is_recovering(partition),
-            });
+            caught.push(Caught { partition, part });
         }
         cx.outbox.send(
             from,
