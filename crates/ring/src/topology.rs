@@ -28,6 +28,7 @@
 //! A change can also [divide the partitions](crate::Layout). It does that first, in three stages that move no data: [`Stage::Announced`],
 //! [`Stage::SharingClocks`] and [`Stage::SharingCounters`]. See [`Dividing`].
 
+mod defining;
 mod founding;
 mod giving_back;
 mod last_copies;
@@ -399,38 +400,6 @@ impl Topology {
         })
     }
 
-    /// The topology in which more placements have a meaning, or another home. `None` if another kind of change is in progress, or if `next` gives any
-    /// partition other owners.
-    ///
-    /// No data moves, so all nodes can use `next` as soon as they know it. Like every change, this one ends when all members have stored it.
-    /// The next definition need not wait for that.
-    pub fn define(&self, next: Ring) -> Option<Topology> {
-        let moves_nothing = next.keeps_owners_of(&self.ring);
-        let ended = self.change.as_ref().filter(|_| self.has_taken_effect());
-        let ended = ended.map(|change| Topology {
-            epoch: self.epoch,
-            ..self.end(change)
-        });
-        let begun = ended.as_ref().unwrap_or(self).begin_at_once(next);
-        begun.filter(|_| moves_nothing)
-    }
-
-    /// The topology in which regions have other names. `None` if a change is in progress, or if [`Ring::renamed`] refuses the names.
-    ///
-    /// No data moves. Members and placements must agree on the names in every epoch, so there are no stages.
-    pub fn rename(&self, names: &BTreeMap<String, String>) -> Option<Topology> {
-        self.begin_at_once(self.ring.renamed(names)?)
-    }
-
-    /// Whether the change in progress has replaced the ring at once, and only waits until all members know that. It cannot be undone by
-    /// cancelling it.
-    pub fn has_taken_effect(&self) -> bool {
-        self.change.as_ref().is_some_and(|change| {
-            let is_plain = !change.is_cancelled && change.lost.is_empty();
-            change.stage == Stage::ReadingNew && change.next == self.ring && is_plain
-        })
-    }
-
     /// Whether any of its rings [has moved buckets](Ring::has_moved_buckets).
     pub fn has_moved_buckets(&self) -> bool {
         self.stored_rings().any(Ring::has_moved_buckets)
@@ -441,27 +410,6 @@ impl Topology {
         let changes = self.change.iter();
         let others = changes.flat_map(|change| std::iter::once(&change.next).chain(&change.cancelled));
         std::iter::once(&self.ring).chain(others)
-    }
-
-    fn begin_at_once(&self, next: Ring) -> Option<Topology> {
-        let mut begun = self.begin(next, BTreeSet::new(), Moves::default())?;
-        if let Some(change) = &mut begun.change {
-            change.stage = Stage::ReadingNew;
-            begun.ring = change.next.clone();
-        }
-        Some(begun)
-    }
-
-    /// The placements that [`Topology::define`] has given a meaning in this very topology. `before` is the one before it, or an earlier one.
-    pub fn defined_since(&self, before: &Topology) -> Vec<Placement> {
-        let is_next = before.epoch + 1 == self.epoch;
-        let change = self.change.as_ref().filter(|change| is_next && change.id == self.epoch);
-        let defines = change.is_some_and(|change| change.stage == Stage::ReadingNew);
-        let new = self
-            .ring
-            .placements()
-            .filter(|placement| before.ring.copies_of(*placement) == 0);
-        new.filter(|_| defines).collect()
     }
 
     /// The ring that remains when the change has ended.

@@ -524,3 +524,42 @@ fn a_dead_node_is_replaced_from_the_other_owners() {
     world.advance(10 * SECOND);
     read_all(&mut world, "v");
 }
+
+/// n5 dies while n6 is being added. No owner can catch up.
+fn adding_without_n5() -> World {
+    let mut world = World::formed(5);
+    write_all(&mut world, id("n1"), "v");
+    join(&mut world, &["n6"]);
+    world.watch.lose = vec!["CaughtUp"];
+    begin(&mut world, &add(&["n6"])).unwrap();
+    world.kill(id("n5"));
+    world
+}
+
+#[test]
+fn reads_go_on_if_a_new_node_is_lost_while_a_member_is_down() {
+    let mut world = adding_without_n5();
+    world.kill(id("n6"));
+    world.watch.lose.clear();
+    world.advance(MINUTE);
+    begin(&mut world, &lose(&["n6"])).unwrap();
+    world.advance(10 * SECOND);
+    assert!(world.ready(id("n1")));
+    read_all(&mut world, "v");
+    write_all(&mut world, id("n2"), "w");
+    world.start(id("n5"));
+    await_state(&mut world, "settled");
+    read_all(&mut world, "w");
+}
+
+#[test]
+fn reads_do_not_wait_for_owners_to_compare_after_a_loss_during_a_change() {
+    let mut world = adding_without_n5();
+    world.advance(MINUTE);
+    begin(&mut world, &lose(&["n5"])).unwrap();
+    world.advance(SECOND);
+    read_all(&mut world, "v");
+    world.watch.lose.clear();
+    await_state(&mut world, "settled");
+    read_all(&mut world, "v");
+}

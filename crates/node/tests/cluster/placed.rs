@@ -1,5 +1,6 @@
 //! Buckets whose copies live in given regions.
 
+mod during_changes;
 mod ending;
 mod fewer;
 mod long_sessions;

@@ -11,7 +11,7 @@ use super::plan::{describe_plan, plan_with_any_members};
 use crate::cluster::Cluster;
 use crate::control::Control;
 
-/// `next` with the groups of a strong placement. No data may be moving in it.
+/// `next` with the groups of a strong placement.
 pub(super) fn with_new_groups(cluster: &Cluster, next: Topology, placement: Placement) -> Result<Topology, Failure> {
     let step = 256 / usize::from(cluster.settings().strong_groups.clamp(1, 256));
     let groups = (0..=u8::MAX).step_by(step).map(|index| Group { placement, index });

@@ -66,7 +66,8 @@ pub(crate) fn place(
         &cluster.formed()?.topology,
         declared_config(cluster, spec, placing.placement)?.placement,
     );
-    let is_at_rest = |topology: &Topology| topology.change().is_none() || topology.has_taken_effect();
+    let begins_moving =
+        |next: &Topology| next.change().is_some_and(|change| change.id == next.epoch()) && !next.has_taken_effect();
     let found = |next| {
         with_new_groups(cluster, next, placement)
             .map(Box::new)
@@ -76,10 +77,10 @@ pub(crate) fn place(
         Needs::Nothing if topology.is_founded(placement) => {
             plan_reuse(control, placement).map_or(Needs::Nothing, |next| Needs::Topology(Box::new(next)))
         }
-        Needs::Nothing if is_at_rest(topology) => found(topology.next_epoch())?,
+        Needs::Nothing if topology.can_begin_placement() => found(topology.next_epoch())?,
         Needs::Nothing => Needs::EndOfChange,
         Needs::Topology(next) if placing.reshape == Reshape::Move => Needs::Topology(next),
-        Needs::Topology(next) if is_at_rest(&next) && !next.is_founded(placement) => found(*next)?,
+        Needs::Topology(next) if !begins_moving(&next) && !next.is_founded(placement) => found(*next)?,
         Needs::Topology(next) => Needs::TopologyFirst(next),
         needs => needs,
     };
@@ -194,8 +195,9 @@ fn needs_of_own_groups(
     else {
         return Ok((None, Needs::Nothing));
     };
-    let next = topology.ring().with_shapes(BTreeMap::from([(new, shape)]));
+    let next = topology.ring().with_shapes(BTreeMap::from([(new, shape.clone())]));
     let next = topology.define(next.map_err(|error| invalid(error.to_string()))?);
+    let next = next.or_else(|| topology.define_during_change(new, &shape));
     Ok((
         Some(new),
         next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next))),
@@ -268,15 +270,22 @@ fn needs_of_regions(
     }
     check_regions(topology.ring(), regions)?;
     declared_config(cluster, spec, Some(placement))?;
-    let reserved = regions.clone().reserve(bucket.clone());
-    let next = topology.ring().with_regions(BTreeMap::from([(placement, reserved)]));
+    let reserved = Shape::InRegions(regions.clone().reserve(bucket.clone()));
+    let next = topology
+        .ring()
+        .with_shapes(BTreeMap::from([(placement, reserved.clone())]));
     let next = next.map_err(|error| invalid(error.to_string()))?;
-    let next = match topology.define(next.clone()) {
-        Some(defined) => Some(defined),
-        None => {
+    let next = if topology.change().is_some() && !topology.has_taken_effect() {
+        check_regions(topology.final_ring(), regions)?;
+        // Writes may need the owners of both rings.
+        let fits = |ring| check_regions(ring, regions).is_ok();
+        let fits = fits(topology.old_ring()) && topology.change().is_some_and(|change| fits(&change.next));
+        topology.define_during_change(placement, &reserved).filter(|_| fits)
+    } else {
+        topology.define(next.clone()).or_else(|| {
             let moves = moves(&describe_plan(cluster, control.store, topology, &next, Vec::new()));
             topology.begin(next, BTreeSet::new(), moves)
-        }
+        })
     };
     let needs = next.map_or(Needs::EndOfChange, |next| Needs::Topology(Box::new(next)));
     Ok((placement, needs))

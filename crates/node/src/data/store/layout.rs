@@ -99,6 +99,8 @@ impl Store {
             } else if writes_begin && !cluster.owns(partition) && !planted(Mutant::GainedTrusted) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
                 self.unconfirm(cluster, partition);
+            } else if has_new_sources && self.is_intact_owner(cluster, partition) {
+                self.take_back(cluster, partition);
             } else if has_new_sources {
                 self.unconfirm(cluster, partition);
             } else if takes_back && cluster.owns(partition) {
@@ -111,6 +113,21 @@ impl Store {
                 self.take_back(cluster, partition);
             }
         }
+    }
+
+    /// Whether this node owns a partition in which no quorum can have consisted of lost owners alone. Reads then need nothing from other rings.
+    fn is_intact_owner(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let Some(topology) = cluster.topology() else {
+            return false;
+        };
+        let owners = topology.preference_list(partition).owners;
+        let lost = owners.iter().filter(|owner| topology.is_lost(**owner)).count();
+        let most = if cluster.is_regional(partition.placement) {
+            0
+        } else {
+            owners.len().saturating_sub(1) / 2
+        };
+        owners.contains(&cluster.me()) && lost <= most && !self.is_recovering(partition)
     }
 
     /// A node that returns with old data may have writes that a group has given up when it was founded again. They must not come back.
