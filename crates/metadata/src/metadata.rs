@@ -211,6 +211,10 @@ impl Metadata {
             self.ledger.strong_sealed = index;
         }
         self.unseal(bucket);
+        debug_assert!(
+            self.ledger.seals.iter().all(|seal| seal.index <= index),
+            "a later seal has a greater index"
+        );
         self.ledger.seals.push(Seal {
             bucket: bucket.clone(),
             index,

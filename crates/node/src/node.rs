@@ -224,6 +224,11 @@ impl Node {
         self.set_time(now);
         if self.log.has_work {
             self.with_control(ControlPlane::run_log);
+            debug_assert_eq!(
+                self.cluster.edition(),
+                self.catalog.metadata().edition(),
+                "all parts use one metadata"
+            );
             self.react();
         }
         self.catalog.refresh_access(&self.cluster);

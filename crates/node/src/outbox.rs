@@ -63,6 +63,7 @@ impl Outbox {
     }
 
     pub(crate) fn set_time(&mut self, now: Instant) {
+        debug_assert!(self.now <= now, "the monotonic clock never goes back");
         self.now = now;
     }
 
@@ -99,6 +100,7 @@ impl Outbox {
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
+        debug_assert_ne!(to, self.me, "a node has no connection to itself");
         self.record_message(EventKind::Sent, to, &message);
         self.effects.push(Effect::Send { to, message });
         self.last_receiver = Some(to);

@@ -137,6 +137,10 @@ impl<B: ?Sized> Default for Tasks<B> {
 
 impl<B: AnyTask + ?Sized> Tasks<B> {
     pub(crate) fn load(&self) -> Load {
+        debug_assert!(
+            self.waited_for <= self.live.len(),
+            "a task counts once towards the limit"
+        );
         Load {
             tasks: self.live.len(),
             waited_for: self.waited_for,
@@ -190,7 +194,8 @@ impl<B: AnyTask + ?Sized> Tasks<B> {
             btree_map::Entry::Occupied(entry) if wanted(&entry.get().task) => entry.remove(),
             _ => return None,
         };
-        self.timers.remove(&(entry.timer, id));
+        let had_timer = self.timers.remove(&(entry.timer, id));
+        debug_assert!(had_timer, "a task without a timer would never end");
         self.waited_for -= usize::from(entry.is_waited_for);
         Some(entry.task)
     }

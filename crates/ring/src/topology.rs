@@ -523,6 +523,10 @@ impl Topology {
     }
 
     fn with_stage(&self, stage: Stage, change: &RingChange) -> Topology {
+        debug_assert!(
+            change.is_cancelled || change.stage <= stage,
+            "only a cancelled change goes back"
+        );
         Topology {
             epoch: self.epoch + 1,
             change: Some(RingChange {
@@ -534,6 +538,10 @@ impl Topology {
     }
 
     fn end(&self, change: &RingChange) -> Topology {
+        debug_assert!(
+            change.is_cancelled || change.stage == Stage::ReadingNew || change.next.has_same_owners(&self.ring),
+            "new owners answer reads before the old ones leave"
+        );
         let ring = if change.is_cancelled { &self.ring } else { &change.next };
         let past = self.past_with(PastChange {
             id: change.id,

@@ -123,6 +123,7 @@ impl Cluster {
 
     /// The epoch is confirmed: by other members, or because this node has just founded the cluster with them.
     pub(crate) fn trust_epoch(&mut self, records: &mut impl Records) {
+        debug_assert!(self.topology().is_some(), "there is no epoch without a ring");
         self.set_kept_out(records, false);
         self.epoch_confirmation.is_confirmed = true;
         self.epoch_confirmation.heard.clear();

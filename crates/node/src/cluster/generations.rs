@@ -67,6 +67,10 @@ impl Cluster {
     /// The metadata has changed. With a new generation, other peers may be strangers.
     pub(crate) fn set_lineage(&mut self, lineage: &Lineage) {
         let before = std::mem::replace(&mut self.lineage, lineage.clone()).edition();
+        debug_assert!(
+            before.generation != self.edition().generation || before.index <= self.edition().index,
+            "a decision is final"
+        );
         if before.generation == self.edition().generation && before.index > 0 {
             return;
         }

@@ -208,6 +208,10 @@ impl Cluster {
             "a node never goes back to an earlier ring"
         );
         self.time.on_new_members();
+        debug_assert!(
+            self.formed().is_ok_and(|formed| formed.id == id) || self.epoch() == 0,
+            "a node stays in its cluster"
+        );
         let formed = Formed::new(self.me, id, &key, topology);
         self.formed.replace(formed).map(|before| before.topology)
     }

@@ -135,6 +135,7 @@ pub(crate) fn begin(control: &mut Control<'_>, requester: Requester, wish: impl 
 
 pub(super) fn on_listed(control: &mut Control<'_>, id: TaskId, reply: Reply) {
     if let Some(change) = control.log.changes.0.iter_mut().find(|change| change.id == id) {
+        debug_assert!(matches!(change.step, Step::Listing), "a change lists once at a time");
         change.step = Step::Planning(News::Listed(reply));
         control.log.has_work = true;
     }
@@ -265,6 +266,11 @@ impl Change {
 
 /// Sends a command to the leader, unless that has just got it. Without a leader, a recovery goes to all members that remain.
 fn send(control: &mut Control<'_>, command: &Command, is_recovery: bool, sent: &mut Option<Sent>) {
+    debug_assert_eq!(
+        command.by,
+        Some(control.cluster.me()),
+        "the proposer is told when its decision is durable"
+    );
     let (to, now, me) = (control.cluster.leader(), control.cluster.now(), control.cluster.me());
     let pause = if to.is_some() { RESEND } else { RETRY };
     if sent.is_some_and(|sent| sent.to == to && now < sent.at + pause) {

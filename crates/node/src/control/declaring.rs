@@ -25,7 +25,7 @@ use crate::control::ring_change::update;
 
 /// A declaration stops waiting so long before its time is over, so that it can still end its seal.
 const UNSEAL_BEFORE: Duration = Duration::from_millis(300);
-const RING_IS_CHANGING: &str = "the ring is changing, and a bucket can get its own shape or its own groups only afterwards; \
+const RING_IS_CHANGING: &str = "the ring is changing, and the bucket can get this shape or its own groups only afterwards; \
                                 `annulus ring changes` shows what the change waits for, and `annulus ring cancel` ends it";
 
 /// What a client wants.
@@ -178,6 +178,7 @@ impl Declaring {
     }
 
     fn propose(&mut self, control: &Control<'_>, plan: Plan) -> Next {
+        debug_assert!(self.is_empty || !plan.must_be_empty, "keys must not be lost from view");
         let config = plan.record.config.clone();
         let (ring, change) = match plan.needs {
             // Programs repeat their declarations at each start.
@@ -197,6 +198,10 @@ impl Declaring {
                 return Next::Wait(Err(Failure::RingConflict { detail }));
             }
         };
+        debug_assert!(
+            !plan.changes_placement || self.has_sealed(control),
+            "a placement changes only under a seal"
+        );
         self.proposed = Proposed::Record(config, change);
         Next::Propose([Update::Bucket(plan.record)].into_iter().chain(ring).collect())
     }

@@ -155,6 +155,11 @@ impl Log {
 
     /// Stages the replica. [`Log::on_durable`] follows once that and the present metadata are on disk.
     fn store(&mut self, cluster: &Cluster, store: &mut Store, ready: Option<u64>, proposer: Option<NodeId>) {
+        debug_assert_eq!(
+            self.generation,
+            cluster.edition().generation,
+            "a log is stored with its own metadata"
+        );
         let record = (self.generation, (self.replica.state().clone(), self.replica.entries()));
         store.put(LOG, &encoded(|out| record.put(out)));
         store.after_sync(Completion::Metadata);
@@ -171,6 +176,7 @@ impl Log {
         if let Some(number) = synced.ready.filter(|_| is_same_replica) {
             self.replica.on_durable(number);
         }
+        debug_assert!(self.durable.epoch <= synced.state.epoch, "syncs end in order");
         self.durable = synced.state;
         self.waiting.extend(synced.proposer);
         self.has_work = true;
@@ -204,6 +210,7 @@ impl Log {
     /// Goes on as an empty replica with another ID. That votes again once a leader has let it catch up.
     fn give_up_vote(&mut self, cluster: &Cluster, store: &mut Store, rng: &mut StdRng) {
         self.restart(State::empty(new_id(rng)));
+        debug_assert!(!self.votes(), "an empty replica must catch up first");
         self.is_new = true;
         self.store(cluster, store, None, None);
     }
@@ -336,10 +343,16 @@ fn carry_out(control: &mut Control<'_>) {
         return control.log.give_up_vote(control.cluster, control.store, control.rng);
     }
     for Committed { at, data } in ready.committed {
+        debug_assert_eq!(
+            generation,
+            control.cluster.edition().generation,
+            "an entry belongs to one generation"
+        );
         let after = control.cluster.edition();
         control.log.repeats_until = control.cluster.now() + REPEAT_FOR;
         if !data.is_empty() && apply(control, at.index, data.clone()) && control.log.replica.is_leader() {
             for peer in control.cluster.reachable_others() {
+                debug_assert!(after.index < at.index, "learners follow decisions in order");
                 let (index, command) = (at.index, data.clone());
                 control.outbox.send(peer, Message::Decided { after, index, command });
             }

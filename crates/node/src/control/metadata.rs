@@ -35,6 +35,7 @@ pub(super) fn change_metadata(
     }
     let metadata = control.catalog.metadata();
     if before == Edition::default() {
+        debug_assert!(metadata.ring().is_some(), "the first metadata has a ring");
         changed.extend(Part::ALL);
     } else if before.generation != metadata.edition().generation {
         let text = "The cluster has begun a new generation. Nodes that have gone on without it are ignored.";
@@ -43,6 +44,10 @@ pub(super) fn change_metadata(
     for part in &changed {
         control.store.put(part.name(), &metadata.part(*part));
     }
+    debug_assert!(
+        changed.contains(&Part::Ledger) || metadata.edition() == before,
+        "a new edition is stored with its parts"
+    );
     control.cluster.set_lineage(metadata.lineage());
     if let Some(topology) = metadata.ring().filter(|_| changed.contains(&Part::Ring)) {
         adopt(control, Arc::clone(topology));
@@ -211,6 +216,11 @@ fn adopt(control: &mut Control<'_>, topology: Arc<Topology>) {
         stage_in_words(&topology),
     );
     control.outbox.log(Severity::Info, text);
+    debug_assert_eq!(
+        control.store.replica().layout(),
+        topology.ring().layout(),
+        "keys are addressed as the ring says"
+    );
     let has_asked_wrong_owners = control.store.has_served_old_ring(control.cluster, &topology);
     let before = control.cluster.set_topology((id, key), topology);
     control.cluster.note_absent();

@@ -268,6 +268,7 @@ impl ControlPlane {
     }
 
     fn begin_incarnation(&mut self, control: &mut Control<'_>, last: u64, wall_millis: u64) {
+        debug_assert!(last >= control.cluster.incarnation(), "incarnations only rise");
         control.store.end_incarnation(control.cluster);
         let incarnation = next_incarnation(last, wall_millis, control.rng.random());
         control.cluster.set_incarnation(control.store, incarnation);

@@ -114,6 +114,10 @@ impl Wish for Cancel {
 
 /// The update that makes `next` the topology.
 pub(super) fn update(control: &Control<'_>, next: Topology) -> Update {
+    debug_assert!(
+        next.epoch() > control.cluster.epoch(),
+        "the metadata would skip this ring"
+    );
     Update::Ring(Arc::new(without_abandoned_groups(control, next)))
 }
 

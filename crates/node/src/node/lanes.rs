@@ -88,7 +88,8 @@ impl Lanes {
 
     /// Notes that a lane waits for a ticket.
     pub(super) fn await_ticket(&mut self, ticket: Ticket, lane: Lane) {
-        self.tickets.insert(ticket, lane);
+        let other = self.tickets.insert(ticket, lane);
+        debug_assert!(other.is_none(), "the end of a fetch wakes only one lane");
     }
 
     /// The lane that has waited for a ticket.
@@ -104,6 +105,10 @@ impl Lanes {
         }
         self.len -= 1;
         self.bytes -= queued.bytes;
+        debug_assert!(
+            self.len > 0 || (self.bytes == 0 && self.queues.is_empty()),
+            "empty lanes take no room"
+        );
         Some(queued)
     }
 
@@ -126,6 +131,11 @@ impl Lanes {
         });
         self.len -= requests.len();
         self.bytes -= requests.iter().map(|queued| queued.bytes).sum::<usize>();
+        debug_assert_eq!(
+            self.len,
+            self.queues.values().map(VecDeque::len).sum::<usize>(),
+            "each input counts once"
+        );
         let times = self.queues.values().flatten().map(|queued| queued.until);
         let next = times.filter(|until| *until > now).min();
         self.next_deadline = next.map(|next| next.max(now + SEARCH_PAUSE));

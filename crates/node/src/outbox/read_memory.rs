@@ -23,7 +23,8 @@ pub(crate) struct Reserved {
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.in_tasks.fetch_sub(self.bytes, Relaxed);
+        let before = self.in_tasks.fetch_sub(self.bytes, Relaxed);
+        debug_assert!(before >= self.bytes, "memory is given back once");
     }
 }
 

@@ -43,6 +43,7 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
     if members.first() != Some(&cluster.me()) || !members.iter().all(is_ready) || !is_next || cluster.gives_way() {
         return;
     }
+    debug_assert!(!log.replica.is_leader(), "the old log must decide nothing more");
     let ids: Vec<(NodeId, u64)> = members
         .iter()
         .map(|member| (*member, cluster.advertised(*member).unwrap_or_default().replica))

@@ -96,6 +96,7 @@ pub(super) fn tend(control: &mut Control<'_>) -> bool {
 }
 
 fn campaign_in_turn(control: &mut Control<'_>) {
+    debug_assert!(control.log.votes(), "only a voter may lead");
     let (cluster, log) = (&*control.cluster, &mut *control.log);
     let voters = log.replica.config().voters.iter();
     let live: Vec<NodeId> = voters
@@ -146,6 +147,10 @@ fn lead(control: &mut Control<'_>) -> bool {
 
 /// Ends the seals that nobody works on any more, or else takes a change of the ring to its next stage.
 fn take_own_step(control: &mut Control<'_>) {
+    debug_assert!(
+        control.log.replica.is_leader(),
+        "stages are proposed by the leader alone"
+    );
     let cluster = &*control.cluster;
     let is_abandoned = |seal: &&Seal| {
         let age = Duration::from_millis(cluster.wall_millis().abs_diff(seal.time_ms));
@@ -164,6 +169,7 @@ fn take_own_step(control: &mut Control<'_>) {
 /// The next stage of the ring's change. Its end waits until the nodes that leave no longer vote, because an operator then stops them.
 fn due_stage(control: &mut Control<'_>) -> Option<Topology> {
     let next = next_stage(control)?;
+    debug_assert_eq!(next.epoch(), control.cluster.epoch() + 1, "no stage is skipped");
     let config = control.log.replica.config();
     let mut voters = config
         .voters

@@ -13,6 +13,10 @@ use crate::control::Control;
 
 /// `next` with the groups of a strong placement.
 pub(super) fn with_new_groups(cluster: &Cluster, next: Topology, placement: Placement) -> Result<Topology, Failure> {
+    debug_assert!(
+        !next.is_founded(placement) && placement.is_strong(),
+        "a group has one history"
+    );
     let step = 256 / usize::from(cluster.settings().strong_groups.clamp(1, 256));
     let groups = (0..=u8::MAX).step_by(step).map(|index| Group { placement, index });
     let founded = |group: Group| {
@@ -108,6 +112,7 @@ fn is_unused(control: &Control<'_>, placement: Placement) -> bool {
 /// Each of these groups goes on from its copy at the given node.
 fn founded_again(cluster: &Cluster, next: Topology, closed: BTreeMap<Group, NodeId>) -> Topology {
     let again = |(group, node): (Group, NodeId)| {
+        debug_assert!(!next.is_lost(node), "a group goes on from a copy that remains");
         let before = next.groups().get(&group).map_or(0, |founding| founding.generation);
         let founding = Founding {
             generation: cluster.wall_millis().max(before + 1),
