@@ -204,7 +204,7 @@ impl Node {
     }
 
     fn on_synced(&mut self, batch: u64) {
-        self.store.on_synced(self.cluster.now(), batch);
+        self.store.durable.on_synced(self.cluster.now(), batch);
         self.outbox.counters.syncs += 1;
         self.run_completions();
     }
@@ -239,7 +239,7 @@ impl Node {
                     self.data.feeds.on_written(&self.cluster);
                 }
                 self.run_completions();
-                self.store.schedule_staged(now.monotonic);
+                self.store.durable.schedule_staged(now.monotonic);
             }
             Commit::Failed => {}
         }
@@ -252,8 +252,8 @@ impl Node {
         let deadlines = [
             self.cluster.membership().next_deadline(),
             self.cluster.startup_ends_at(),
-            self.store.hints_due(),
-            self.store.commit_deadline(),
+            self.store.hint_timer.deadline(),
+            self.store.durable.deadline(),
             data.requests.tasks.next_timer(),
             data.requests.groups.next_deadline(&self.cluster),
             data.catch_up.next_deadline(),
@@ -326,13 +326,13 @@ impl Node {
         self.cluster.measure_round_trips(&mut self.outbox);
 
         let (data, cx) = &mut self.data_path();
-        cx.store.announce_loss(cx.cluster);
+        cx.store.losses_mut().announce(cx.cluster);
         data.requests.traffic.update_counting(cx.cluster);
         cx.store.update_gaps(cx.cluster);
         cx.store.track_writes_in_flight(cx.cluster);
         data.catch_up.compare_clocks(cx);
         cx.store.end_lone_recoveries(cx.cluster);
-        cx.store.date_doubt(cx.cluster);
+        cx.store.doubt.update_epoch(cx.cluster);
         data.catch_up.note_needed_logs(cx.cluster, cx.store);
         cx.store.review_consumers(cx.cluster, cx.catalog);
         data.catch_up.trim_log_if_idle(cx.store, cx.outbox);
@@ -343,7 +343,7 @@ impl Node {
         control.cluster.note_absent();
         control.log.each_second(control.cluster);
         plane.links.each_second(control);
-        control.store.note_followers(control.catalog);
+        control.store.losses.note_followers(control.catalog);
     }
 
     /// Compares clocks with all co-owners and begins to check all stored data, without waiting for the next time.
@@ -385,7 +385,7 @@ impl Node {
     /// The hello that answers this call.
     pub fn answer(&self, now: Now, call: &Hello) -> Hello {
         let answer = Hello {
-            witnessed: self.store.witnessed(call.record.id()),
+            witnessed: self.store.witness.of_peer(call.record.id()),
             ..self.cluster.membership().answer(now.monotonic, call)
         };
         self.with_wall_clock(now, answer)
@@ -395,7 +395,7 @@ impl Node {
         Hello {
             wall: WallClock {
                 millis: now.wall_millis,
-                last_stamp: self.store.last_stamp().unwrap_or_default(),
+                last_stamp: self.store.stamps.last().unwrap_or_default(),
             },
             ..hello
         }

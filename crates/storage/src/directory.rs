@@ -44,7 +44,7 @@ const ENGINE_LOCKS: [&str; 3] = ["lock", "db", "small/lock"];
 
 /// The path of an open data directory. While its file system is not mounted, the path leads to another directory.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct OpenedPath {
     path: PathBuf,
     /// Kept open, so that no other directory can get the number of its inode.
     _opened: Arc<File>,
@@ -52,10 +52,10 @@ pub struct Place {
     identity: (u64, u64),
 }
 
-impl Place {
-    fn of(path: &Path) -> Result<Place, DirectoryError> {
+impl OpenedPath {
+    fn of(path: &Path) -> Result<OpenedPath, DirectoryError> {
         let opened = File::open(path).map_err(io_error("opening", path))?;
-        Ok(Place {
+        Ok(OpenedPath {
             path: path.to_owned(),
             identity: identify(&opened.metadata().map_err(io_error("checking", path))?),
             _opened: Arc::new(opened),
@@ -94,7 +94,7 @@ fn identify(directory: &Metadata) -> (u64, u64) {
 
 struct SyncerInPlace {
     syncer: Box<dyn Syncer>,
-    place: Place,
+    place: OpenedPath,
 }
 
 impl SyncerInPlace {
@@ -121,7 +121,7 @@ impl Syncer for SyncerInPlace {
 /// An open data directory. It is locked until this is dropped.
 #[derive(Debug)]
 pub struct DataDirectory {
-    place: Place,
+    place: OpenedPath,
     node: String,
     cluster: Option<String>,
     copies: Option<u8>,
@@ -142,7 +142,7 @@ impl DataDirectory {
     pub fn open(path: &Path, node: &str) -> Result<DataDirectory, DirectoryError> {
         assert!(!node.is_empty() && !node.contains('\n'), "a node's name is one line");
         create_durably(path).map_err(io_error("creating", path))?;
-        let place = Place::of(path)?;
+        let place = OpenedPath::of(path)?;
         let lock = lock(path)?;
         let mut directory = DataDirectory {
             place,
@@ -284,7 +284,7 @@ impl DataDirectory {
     }
 
     /// Its path, with a check that it still leads to this directory.
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &OpenedPath {
         &self.place
     }
 

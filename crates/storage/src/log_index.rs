@@ -15,7 +15,7 @@ use crate::tail_map::TailMap;
 
 /// The batch that names the dots `start..=end` of an actor.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Logged {
     end: u64,
     batch: u64,
     key: KeyHash,
@@ -35,7 +35,7 @@ impl KeyHash {
 #[derive(Clone, Debug, Default)]
 struct Entries {
     /// By actor and first counter.
-    places: TailMap<(Actor, u64), Place>,
+    by_dot: TailMap<(Actor, u64), Logged>,
     /// About how many of them are not the first entry of their write. Only for reports.
     further: usize,
 }
@@ -83,16 +83,16 @@ pub(crate) struct LogIndex {
 impl LogIndex {
     /// A *further* entry belongs to the same write as the one before it. A forwarded write can have two dots (ADR 16).
     pub(crate) fn insert(&mut self, partition: PartitionId, entry: &LogEntry, batch: u64, is_further: bool) {
-        let place = Place {
+        let logged = Logged {
             end: *entry.counters.end(),
             batch,
             key: KeyHash::of(&entry.scope),
         };
         // Count the new entry before releasing the former one. If both belong to this batch, the batch must not become free in between.
         self.needed.add(batch, 1);
-        let Entries { places, further } = self.partitions.get_or_default(partition);
+        let Entries { by_dot, further } = self.partitions.get_or_default(partition);
         *further += usize::from(is_further);
-        if let Some(former) = places.insert((entry.actor, *entry.counters.start()), place) {
+        if let Some(former) = by_dot.insert((entry.actor, *entry.counters.start()), logged) {
             self.needed.release(former.batch);
         }
     }
@@ -117,7 +117,7 @@ impl LogIndex {
         for span in everywhere.spans() {
             let (first, last) = span.dots().into_inner();
             let within = (first.actor, first.counter)..=(last.actor, last.counter);
-            self.release_if(partition, within, |place| place.end <= last.counter);
+            self.release_if(partition, within, |logged| logged.end <= last.counter);
         }
     }
 
@@ -126,8 +126,8 @@ impl LogIndex {
     pub(crate) fn divide(&mut self, layout: &Layout) {
         for (whole, entries) in self.partitions.take_all() {
             let parts: Vec<PartitionId> = layout.parts_of(whole).collect();
-            for (_, place) in entries.places.range(..) {
-                self.needed.add(place.batch, parts.len() - 1);
+            for (_, logged) in entries.by_dot.range(..) {
+                self.needed.add(logged.batch, parts.len() - 1);
             }
             self.partitions
                 .extend(parts.into_iter().map(|part| (part, entries.clone())));
@@ -135,26 +135,28 @@ impl LogIndex {
     }
 
     pub(crate) fn forget(&mut self, partition: PartitionId) {
-        for (_, place) in self.partitions.remove(partition).unwrap_or_default().places.range(..) {
-            self.needed.release(place.batch);
+        for (_, logged) in self.partitions.remove(partition).unwrap_or_default().by_dot.range(..) {
+            self.needed.release(logged.batch);
         }
     }
 
     pub(crate) fn forget_entry(&mut self, partition: PartitionId, actor: Actor, start: u64, batch: u64) {
-        self.release_if(partition, (actor, start)..=(actor, start), |place| place.batch == batch);
+        self.release_if(partition, (actor, start)..=(actor, start), |logged| {
+            logged.batch == batch
+        });
     }
 
     fn release_if(
         &mut self,
         partition: PartitionId,
         starts: RangeInclusive<(Actor, u64)>,
-        matches: impl Fn(&Place) -> bool,
+        matches: impl Fn(&Logged) -> bool,
     ) {
-        if let Some(Entries { places, further }) = self.partitions.get_mut(partition) {
-            let before = places.len();
-            places.remove_if(starts, matches, |place| self.needed.release(place.batch));
-            *further = (*further * places.len()).div_ceil(before.max(1));
-            if places.is_empty() {
+        if let Some(Entries { by_dot, further }) = self.partitions.get_mut(partition) {
+            let before = by_dot.len();
+            by_dot.remove_if(starts, matches, |logged| self.needed.release(logged.batch));
+            *further = (*further * by_dot.len()).div_ceil(before.max(1));
+            if by_dot.is_empty() {
                 self.partitions.remove(partition);
             }
         }
@@ -164,18 +166,18 @@ impl LogIndex {
     pub(crate) fn find(&self, partition: PartitionId, missing: &CausalContext) -> Option<Vec<(u64, KeyHash)>> {
         let mut named = Vec::new();
         for span in missing.spans() {
-            let places = &self.partitions.get(partition).filter(|_| !span.is_closed())?.places;
+            let by_dot = &self.partitions.get(partition).filter(|_| !span.is_closed())?.by_dot;
             let actor = span.dots().start().actor;
             let (start, end) = span.counters.into_inner();
-            let before = places.range(..(actor, start)).next_back();
-            let before = before.filter(|((of, _), place)| *of == actor && place.end >= start);
+            let before = by_dot.range(..(actor, start)).next_back();
+            let before = before.filter(|((of, _), logged)| *of == actor && logged.end >= start);
             let mut found_to = start - 1;
-            for ((_, first), place) in before.into_iter().chain(places.range((actor, start)..=(actor, end))) {
+            for ((_, first), logged) in before.into_iter().chain(by_dot.range((actor, start)..=(actor, end))) {
                 if first.saturating_sub(1) > found_to {
                     return None;
                 }
-                found_to = found_to.max(place.end);
-                named.push((place.batch, place.key));
+                found_to = found_to.max(logged.end);
+                named.push((logged.batch, logged.key));
             }
             if found_to < end {
                 return None;
@@ -187,16 +189,16 @@ impl LogIndex {
 
     /// The batches with an entry for this key that names one of these dots.
     pub(crate) fn batches_of(&self, partition: PartitionId, key: KeyHash, dots: &CausalContext) -> Vec<u64> {
-        let Some(Entries { places, .. }) = self.partitions.get(partition) else {
+        let Some(Entries { by_dot, .. }) = self.partitions.get(partition) else {
             return Vec::new();
         };
         let entries = dots.spans().flat_map(|span| {
             let (first, last) = span.dots().into_inner();
-            let from_last = places.range(..=(last.actor, last.counter)).rev();
-            from_last.take_while(move |((actor, _), place)| *actor == first.actor && place.end >= first.counter)
+            let from_last = by_dot.range(..=(last.actor, last.counter)).rev();
+            from_last.take_while(move |((actor, _), logged)| *actor == first.actor && logged.end >= first.counter)
         });
         entries
-            .filter_map(|(_, place)| (place.key == key).then_some(place.batch))
+            .filter_map(|(_, logged)| (logged.key == key).then_some(logged.batch))
             .collect()
     }
 
@@ -206,11 +208,11 @@ impl LogIndex {
         partition: PartitionId,
         ranges: impl Iterator<Item = (Actor, RangeInclusive<u64>)>,
     ) -> Option<u64> {
-        let places = &self.partitions.get(partition)?.places;
+        let by_dot = &self.partitions.get(partition)?.by_dot;
         let batches = ranges.map(|(actor, counters)| {
             let start = *counters.start();
-            let ((of, _), place) = places.range(..=(actor, start)).next_back()?;
-            (of == actor && place.end >= start).then_some(place.batch)
+            let ((of, _), logged) = by_dot.range(..=(actor, start)).next_back()?;
+            (of == actor && logged.end >= start).then_some(logged.batch)
         });
         batches.collect::<Option<Vec<u64>>>()?.into_iter().min()
     }
@@ -219,8 +221,8 @@ impl LogIndex {
     pub(crate) fn dots(&self, partition: PartitionId) -> CausalContext {
         let mut dots = CausalContext::new();
         let entries = self.partitions.get(partition).into_iter();
-        for ((actor, start), place) in entries.flat_map(|entries| entries.places.range(..)) {
-            dots.insert_range(actor, start..=place.end);
+        for ((actor, start), logged) in entries.flat_map(|entries| entries.by_dot.range(..)) {
+            dots.insert_range(actor, start..=logged.end);
         }
         dots
     }
@@ -238,7 +240,7 @@ impl LogIndex {
     }
 
     pub(crate) fn length(&self, partition: PartitionId) -> usize {
-        self.partitions.get(partition).map_or(0, |entries| entries.places.len())
+        self.partitions.get(partition).map_or(0, |entries| entries.by_dot.len())
     }
 
     /// The number of batches up to `trimmed_to` whose records can be deleted, and of those that need a checkpoint first.

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::gossiped::publish;
 use crate::data::store::Store;
-use crate::data::store::history::position_of;
+use crate::data::store::history::{place_of, position_of};
 use crate::requester::Requester;
 
 /// Maximum number of consumers in a cluster. Those of links for all buckets have a limit of their own.
@@ -144,7 +144,7 @@ pub(crate) fn consumer_views(cluster: &Cluster, catalog: &Catalog, store: &Store
 /// `None` if the consumer was deleted.
 pub(super) fn consumer_view(cluster: &Cluster, store: &Store, record: &ConsumerRecord) -> Option<ConsumerView> {
     let consumer = record.consumer.clone()?;
-    let position = store.place_of(cluster, &consumer).map(position_of);
+    let position = place_of(&store.witness, cluster, &consumer).map(position_of);
     Some(ConsumerView {
         name: record.name.clone(),
         updated_ms: record.updated_ms(),

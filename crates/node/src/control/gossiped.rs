@@ -65,6 +65,7 @@ pub(super) fn publish<R: Gossiped>(
     let cluster = &*control.cluster;
     control
         .store
+        .durable
         .await_own_sync(cluster, control.outbox, id, Completion::Declare);
     waiting.insert(cluster.me());
     let work = Publishing {
@@ -80,7 +81,10 @@ pub(super) fn publish<R: Gossiped>(
 /// Stores a record that a peer publishes, and confirms that once it is durable.
 pub(crate) fn on_publish<R: Gossiped>(control: &mut Control<'_>, peer: NodeId, request: u64, record: R) {
     merge_records(control, vec![record]);
-    control.store.after_sync(Completion::PeerDeclare { peer, request });
+    control
+        .store
+        .durable
+        .after_sync(Completion::PeerDeclare { peer, request });
 }
 
 /// A node has stored the record. It may be this node.

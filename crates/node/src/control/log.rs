@@ -157,7 +157,7 @@ impl Log {
     fn store(&mut self, cluster: &Cluster, store: &mut Store, ready: Option<u64>, proposer: Option<NodeId>) {
         let record = (self.generation, (self.replica.state().clone(), self.replica.entries()));
         store.put(LOG, &encoded(|out| record.put(out)));
-        store.after_sync(Completion::Metadata);
+        store.durable.after_sync(Completion::Metadata);
         let state = self.state(cluster);
         self.syncing.push_back(Syncing { state, ready, proposer });
         self.has_work = true;
@@ -377,7 +377,7 @@ pub(crate) fn on_decided(control: &mut Control<'_>, after: Edition, index: u64, 
 pub(crate) fn on_envelope(control: &mut Control<'_>, from: NodeId, generation: u64, envelope: Envelope) {
     let (cluster, log) = (&*control.cluster, &mut *control.log);
     // A peer is reachable only after its handshake, which would have shown that this disk is an old copy. And what was loaded may not be synced yet.
-    let is_heard = cluster.is_reachable(from) && !cluster.is_lost(from) && control.store.has_synced_start();
+    let is_heard = cluster.is_reachable(from) && !cluster.is_lost(from) && control.store.durable.has_synced_start();
     if !is_heard
         || cluster.gives_way()
         || generation != log.generation

@@ -176,20 +176,20 @@ pub(super) fn on_formed(control: &mut Control<'_>, founders: &[Founder], partiti
 pub(crate) fn confirm_epoch(cluster: &mut Cluster, store: &mut Store) {
     let Some(by) = cluster.epoch_confirmed_by() else { return };
     if by == ConfirmedBy::RestartedMajority {
-        store.note_loss(Loss::Possible);
+        store.losses_mut().note(Loss::Possible);
     }
     act_in_epoch(cluster, store);
     // Links get pages once the epoch is confirmed, so the loss needs its number now.
-    store.announce_loss(cluster);
+    store.losses_mut().announce(cluster);
 }
 
 fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     cluster.trust_epoch(store);
-    store.forget_loss_outside_ring(cluster);
+    store.losses_mut().forget_outside_ring(cluster);
     store.doubt_data(cluster);
     store.note_last_copies(cluster);
     // Hints may have been waiting for this.
-    store.check_hints_now(cluster);
+    store.hint_timer.set(cluster.now());
 }
 
 /// Makes this topology the current one, and changes the replica's layout in the same step.
@@ -215,11 +215,13 @@ fn adopt(control: &mut Control<'_>, topology: Arc<Topology>) {
     let before = control.cluster.set_topology((id, key), topology);
     control.cluster.note_absent();
     match &before {
-        None if control.store.replica().is_any_recovering() => control.store.unconfirm_all(control.cluster),
+        None if control.store.replica().is_any_recovering() => {
+            control.store.confirmation.unconfirm_all(control.cluster)
+        }
         None => {}
         Some(before) => {
             control.store.rename_gap_regions(control.cluster, before);
-            control.store.note_lost_members(control.cluster, before);
+            control.store.losses_mut().note_lost_members(control.cluster, before);
             control.store.gain_partitions(control.cluster, control.outbox, before);
         }
     }

@@ -162,7 +162,7 @@ impl ControlPlane {
                         .map(Box::new),
                     revocations_fingerprint: control.catalog.revocations().fingerprint(),
                     losses: control.store.losses(),
-                    has_hints: control.store.has_hints(),
+                    has_hints: !control.store.replica().hint_summary().is_empty(),
                     vouching: control.cluster.vouching_for(to),
                 };
                 control.outbox.send(to, message);
@@ -176,7 +176,7 @@ impl ControlPlane {
             }
             Action::Persist { vote } => {
                 records::put_vote(control.store, &vote);
-                control.store.after_sync(Completion::Vote);
+                control.store.durable.after_sync(Completion::Vote);
             }
             Action::Formed {
                 cluster: id,
@@ -281,7 +281,7 @@ impl ControlPlane {
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
     cluster.hear_time(hello.record.id(), hello.clock, hello.wall.millis);
-    store.observe_stamp(cluster, hello.wall.last_stamp);
+    _ = store.stamps.observe(cluster, hello.wall.last_stamp);
 }
 
 /// Recovers all partitions if the peer has seen a later state of this node's data directory. Only answers can tell: a call may have been
@@ -301,7 +301,7 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
         control.log.distrust(cluster, control.store, control.rng);
         let (data, cx) = &mut control.data_path();
         data.requests.groups.distrust(cx);
-        if control.store.has_recovered_all() {
+        if control.store.recovery.has_recovered_all() {
             // The disk was lost before this process started, so one recovery is enough.
             return;
         }

@@ -33,9 +33,9 @@ impl News {
             && cluster.is_epoch_confirmed()
             && cluster.is_incarnation_safe()
             && !cluster.is_ring_changing()
-            && store.confirmation().is_complete()
+            && store.confirmation.is_complete()
             && !store.replica().is_any_recovering()
-            && !store.has_hints();
+            && store.replica().hint_summary().is_empty();
         is_settled.then(|| News {
             wall_clock_offset: cluster.time().wall_clock_offset(),
             silent: cluster.silent_members(),

@@ -171,7 +171,10 @@ impl Feeds {
                 let is_logged = pulled.is_complete && !matches!(pull.from, PullFrom::Keys(_));
                 let until = is_logged.then_some(pulled.until);
                 pulled.covered = catch_up.covers(cx.cluster, cx.store, pull.placement, until);
-                pulled.behind = cx.store.behind_in(cx.cluster, pull.placement);
+                pulled.behind = cx
+                    .store
+                    .gaps
+                    .behind_in(cx.cluster, &cx.store.region_lags, pull.placement);
                 if needs_lag && is_logged {
                     pulled.lag = self.majorities.lag(cx.cluster, cx.store, pull.placement);
                 }

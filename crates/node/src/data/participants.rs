@@ -28,7 +28,7 @@ pub(super) fn participants(
     stores: Stores,
 ) -> RequestNodes {
     // Near owners do not come first: concurrent writes through different coordinators become siblings.
-    let order = |owner| store.penalty(cluster, owner);
+    let order = |owner| store.late.penalty(cluster, owner);
     let placement = address.partition.placement;
     if cluster.is_regional(placement) || cluster.is_regional_in_other_ring(placement) {
         return regional_participants(cluster, store, address, options, stores, true, order);
@@ -73,12 +73,12 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
 /// All owners, wherever they are.
 pub(super) fn all_owners(cluster: &Cluster, store: &Store, address: &Address) -> RequestNodes {
     in_order(cluster, store, address, Mode::Sloppy, Stores::Nothing, |owner| {
-        store.penalty(cluster, owner)
+        store.late.penalty(cluster, owner)
     })
 }
 
 pub(super) fn reading_order(cluster: &Cluster, store: &Store, owner: NodeId) -> (Penalty, Distance) {
-    (store.penalty(cluster, owner), cluster.distance_to(owner))
+    (store.late.penalty(cluster, owner), cluster.distance_to(owner))
 }
 
 /// Whether an owner can take part in a request now.
@@ -92,7 +92,9 @@ fn can_take_part(
 ) -> bool {
     let can_answer = || {
         if owner == cluster.me() {
-            store.may_coordinate(cluster, partition, mode)
+            store
+                .confirmation
+                .may_coordinate(cluster, &store.replica, partition, mode)
         } else {
             cluster.is_reachable(owner) && !cluster.topology().is_some_and(|topology| topology.is_lost(owner))
         }

@@ -1,8 +1,9 @@
 //! This node's data, and what the node knows about it: what is durable, what may be missing, and what the other owners have.
 //!
-//! Only the data path sees the fields of a [`Store`].
+//! Each part of a [`Store`] owns its state. The store itself does what needs several parts. Only the data path can change the replica directly.
 
 mod calm;
+mod client_load;
 pub(crate) mod confirmation;
 pub(crate) mod damage;
 pub(crate) mod durable;
@@ -12,6 +13,7 @@ mod frontiers;
 mod frozen;
 mod giving_back;
 pub(crate) mod heard;
+mod hint_timer;
 pub(crate) mod history;
 pub(crate) mod last_copies;
 pub(crate) mod late;
@@ -26,26 +28,29 @@ mod stamps;
 mod stragglers;
 mod witness;
 
-use self::frontiers::Frontiers;
-use annulus_causality::{HybridClock, Instant};
+use annulus_causality::Instant;
 use annulus_coordinator::EventKind;
-use annulus_ring::NodeId;
 use annulus_storage::EngineError;
 use bytes::Bytes;
 
+use self::calm::Calm;
+use self::client_load::ClientLoad;
 use self::confirmation::Confirmation;
 use self::damage::Recovery;
-use self::durable::{Completion, Durable};
+use self::durable::Durable;
 use self::fetches::Fetches;
+use self::frontiers::Frontiers;
 use self::frozen::Frozen;
 use self::giving_back::Doubt;
 use self::heard::HeardClocks;
+use self::hint_timer::HintTimer;
 use self::last_copies::UncheckedCopies;
+use self::late::LatePeers;
 use self::losses::{KnownLosses, Loss};
-use self::objects::HANDOFF_INTERVAL;
-use self::records::Memory;
+use self::records::Remembered;
 use self::region_lag::RegionLags;
 use self::staleness::Gaps;
+use self::stamps::Stamps;
 use self::stragglers::Stragglers;
 use self::witness::Witness;
 use crate::catalog::Catalog;
@@ -61,27 +66,22 @@ const MAX_STAGED_BYTES: usize = 8 << 20;
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(super) replica: Replica,
-    pub(super) durable: Durable,
-    fetches: Fetches,
-    pub(super) clock: HybridClock,
-    /// The batch that stores the incarnation. The node serves only once this batch is durable. Otherwise a crash could lose the
-    /// incarnation, and the next start could take it again and give the same dots to other writes.
-    incarnation_batch: u64,
+    pub(crate) durable: Durable,
+    pub(crate) fetches: Fetches,
+    pub(crate) stamps: Stamps,
     /// Why the disk failed; `None` while it works.
     pub(super) failed: Option<String>,
     engine_damaged: bool,
     /// The epoch that this node knew when it opened its engine.
     opened_in: u64,
 
-    pub(super) confirmation: Confirmation,
-    pub(super) recovery: Recovery,
-    doubt: Doubt,
+    pub(crate) confirmation: Confirmation,
+    pub(crate) recovery: Recovery,
+    pub(crate) doubt: Doubt,
     pub(super) unchecked_copies: UncheckedCopies,
-    stragglers: Stragglers,
-    pub(super) witness: Witness,
-    pub(super) losses: KnownLosses,
-    /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
-    history_from: u64,
+    pub(super) stragglers: Stragglers,
+    pub(crate) witness: Witness,
+    pub(crate) losses: KnownLosses,
     pub(super) frozen: Frozen,
     pub(super) frontiers: Frontiers,
     /// Whether partitions that this node has handed over are still on its disk.
@@ -90,18 +90,14 @@ pub(crate) struct Store {
     pub(crate) is_given_up: bool,
     /// Whether the replica has hints for this node itself. See [`crate::cluster::epoch`].
     pub(super) has_own_hints: bool,
-    /// When to check the hints next; `None` if there are none.
-    pub(super) hints_due: Option<Instant>,
+    pub(crate) hint_timer: HintTimer,
 
     pub(super) heard: HeardClocks,
-    region_lags: RegionLags,
-    gaps: Gaps,
-    /// See [`late`].
-    late: Vec<NodeId>,
-    /// Since then, all members have been up, and none has had hints.
-    calm_since: Instant,
-    /// Background work slows down until then, because more client requests are expected.
-    busy_until: Instant,
+    pub(crate) region_lags: RegionLags,
+    pub(super) gaps: Gaps,
+    pub(crate) late: LatePeers,
+    pub(crate) calm: Calm,
+    pub(crate) clients: ClientLoad,
 }
 
 /// What [`Store::commit`] has done.
@@ -124,13 +120,12 @@ impl Store {
         catalog: &Catalog,
         last_incarnation: u64,
     ) -> Result<Store, OpenError> {
-        let Memory {
+        let Remembered {
             losses,
             mut witness,
-            history_from,
             gap_since_ms,
             is_whole,
-        } = Memory::load(&replica)?;
+        } = Remembered::load(&replica)?;
         replica.set_log_limit(cluster.settings().max_log_entries);
         if cluster.waits_after_restore() {
             replica.mark_hints_outdated();
@@ -144,8 +139,8 @@ impl Store {
         let mut store = Store {
             durable: Durable::default(),
             fetches: Fetches::default(),
-            clock: HybridClock::continuing(replica.last_stamp()),
-            incarnation_batch: replica.last_batch() + 1,
+            stamps: Stamps::continuing(replica.last_stamp()),
+
             failed: None,
             is_given_up: is_given_up(&replica, has_place),
             engine_damaged: false,
@@ -157,39 +152,38 @@ impl Store {
             stragglers: Stragglers::Unknown,
             witness,
             losses,
-            history_from,
             frozen: Frozen::default(),
             frontiers: Frontiers::default(),
             has_leftovers: false,
             has_own_hints: replica.hint_summary().contains_key(&cluster.me()),
-            hints_due: Some(cluster.now() + HANDOFF_INTERVAL),
+            hint_timer: HintTimer::default(),
             heard: HeardClocks::default(),
             region_lags: RegionLags::default(),
             gaps: Gaps::default(),
-            late: Vec::new(),
-            calm_since: cluster.now(),
-            busy_until: Instant::ZERO,
+            late: LatePeers::default(),
+            calm: Calm::since(cluster.now()),
+            clients: ClientLoad::IDLE,
             replica,
         };
+        store.durable.begin_incarnation(store.replica.last_batch() + 1);
+        store.hint_timer.schedule(cluster.now());
         if let Some(topology) = cluster.topology() {
             store.set_layout(topology)?;
         }
         store.retain_history(cluster, catalog);
         if store.replica.is_any_recovering() {
             // The replica may have found damage while it was opened.
-            store.note_loss(Loss::Certain);
+            store.losses_mut().note(Loss::Certain);
         }
-        store.unconfirm_after_start(cluster, is_whole);
-        store.open_all_gaps(cluster, gap_since_ms);
+        store
+            .confirmation
+            .unconfirm_after_start(cluster, &store.replica, is_whole);
+        store.gaps.open_all(cluster, &mut store.replica, gap_since_ms);
         Ok(store)
     }
 
     pub(crate) fn replica(&self) -> &Replica {
         &self.replica
-    }
-
-    pub(crate) fn confirmation(&self) -> &Confirmation {
-        &self.confirmation
     }
 
     /// Why the disk failed; `None` while it works.
@@ -214,19 +208,9 @@ impl Store {
         self.replica.set_time(wall_millis);
     }
 
-    /// When the staged batch is due.
-    pub(crate) fn commit_deadline(&self) -> Option<Instant> {
-        self.durable.deadline()
-    }
-
-    /// When to check the hints next; `None` if there are none.
-    pub(crate) fn hints_due(&self) -> Option<Instant> {
-        self.hints_due
-    }
-
     /// If the staged writes are due, applies them as one engine batch, and requests a sync unless one is running.
     pub(crate) fn commit(&mut self, outbox: &mut Outbox, now: Instant) -> Commit {
-        self.note_whole();
+        self.confirmation.store_if_changed(&mut self.replica);
         let staged = self.replica.staged_bytes();
         if self.failed.is_some() || (staged == 0 && !self.durable.has_work()) {
             return Commit::NotDue;
@@ -235,7 +219,7 @@ impl Store {
             return Commit::NotDue;
         }
         let has_writes = self.replica.has_writes();
-        self.replica.set_last_stamp(self.clock.last());
+        self.replica.set_last_stamp(self.stamps.last());
         let batch = match self.replica.commit() {
             Ok(batch) => batch,
             Err(error) => {
@@ -246,28 +230,12 @@ impl Store {
         if let Some(batch) = batch.filter(|_| has_writes || self.durable.has_staged_votes()) {
             self.durable.on_written(batch);
         }
-        if let Some(batch) = self.durable.on_applied(batch) {
+        if let Some(batch) = self.durable.on_applied(now, batch) {
             outbox.record(EventKind::Sync, "begun", batch, 0);
             outbox.push(Effect::Sync { batch });
-            self.durable.sync_began = now;
         }
         let has_writes = has_writes && batch.is_some();
         Commit::Applied { has_writes }
-    }
-
-    /// Queues `completion` until everything staged so far is durable.
-    pub(crate) fn after_sync(&mut self, completion: Completion) {
-        self.durable.after_sync(completion);
-    }
-
-    /// The next completion whose batch is durable.
-    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
-        self.durable.next()
-    }
-
-    /// Lets what the last completions have staged become due. Otherwise it would wait for the next input.
-    pub(crate) fn schedule_staged(&mut self, now: Instant) {
-        self.durable.schedule_staged(now);
     }
 }
 

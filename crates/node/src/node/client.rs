@@ -28,7 +28,7 @@ impl Node {
             request,
             Request::Overview | Request::History(_) | Request::Events | Request::Inventory(_)
         ) {
-            self.store.note_client_work(&self.cluster);
+            self.store.clients.note_request(&self.cluster);
         }
         match &request {
             Request::Key(request) | Request::InSession { request, .. } => {
@@ -144,7 +144,7 @@ impl Node {
                 control
                     .cluster
                     .formed()
-                    .map(|_| Answer::Regions(control.store.region_views(control.cluster)))
+                    .map(|_| Answer::Regions(control.store.region_lags.views(control.cluster)))
             }
             Request::Traffic => control
                 .cluster

@@ -53,7 +53,7 @@ impl Node {
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
-        self.store.note_heard(from);
+        self.store.late.note_heard(from);
         if !self.accepts(from, &message) {
             return;
         }
@@ -185,7 +185,7 @@ impl Node {
                 };
                 control.cluster.hear_epoch(from, heard);
                 // A confirmed node numbers its own loss, so it must know the earlier numbers.
-                control.store.hear_losses(control.cluster, from, losses);
+                control.store.losses_mut().hear(control.cluster, from, losses);
                 confirm_epoch(control.cluster, control.store);
                 if !control.cluster.membership().has_heard_after(from, gossip.clock) {
                     control.cluster.hear_time(from, gossip.clock, wall_millis);
@@ -194,9 +194,10 @@ impl Node {
                 control.cluster.hear_disk_space(from, is_full);
                 control
                     .store
-                    .hear_regions(control.cluster, from, regions.map(|report| *report));
+                    .region_lags
+                    .on_report(control.cluster.now(), from, regions.map(|report| *report));
                 if has_hints {
-                    control.store.note_writes_in_flight(control.cluster);
+                    control.store.calm.interrupt(control.cluster);
                 }
                 let fingerprints = Fingerprints {
                     consumers: consumers_fingerprint,
@@ -258,7 +259,7 @@ impl Node {
     /// Goes on with everything that has waited for a batch that is durable now.
     pub(super) fn run_completions(&mut self) {
         let me = self.cluster.me();
-        while let Some(completion) = self.store.next_completion() {
+        while let Some(completion) = self.store.durable.next_completion() {
             if let Completion::Write(id) | Completion::Declare(id) = completion {
                 self.outbox.record(EventKind::Received, "done", id, me.0);
             }

@@ -176,7 +176,7 @@ pub(super) fn usage(node: &Node) -> Usage {
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),
         partitions_recovering: node.store.recovering(&node.cluster).len(),
-        partitions_unconfirmed: node.store.count_unconfirmed(&node.cluster),
+        partitions_unconfirmed: node.store.confirmation.count_unconfirmed(&node.cluster),
         log_entries: node.store.replica().log_entries(),
         waiting_feeds: node.data.feeds.waiting(),
         ring_change: node
@@ -217,7 +217,7 @@ impl MetricsSnapshot {
             gauges: gauges(node),
             peers: peers(node),
             consumers: consumer_views(&node.cluster, &node.catalog, &node.store),
-            regions: node.store.region_views(&node.cluster),
+            regions: node.store.region_lags.views(&node.cluster),
         }
     }
 
@@ -326,7 +326,8 @@ fn count_under_replicated(cluster: &Cluster, store: &Store) -> u64 {
     let partitions = ring.partitions().ids(ring.usual_placement());
     let lacks_copies = |partition: &PartitionId| {
         let owners = ring.preference_list(*partition).owners;
-        let is_recovering = is_any_recovering && owners.contains(&cluster.me()) && store.is_recovering(*partition);
+        let is_recovering =
+            is_any_recovering && owners.contains(&cluster.me()) && store.replica().is_recovering(*partition);
         is_recovering || owners.iter().any(|owner| unwell.contains(owner))
     };
     partitions.filter(lacks_copies).count() as u64

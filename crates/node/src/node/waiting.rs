@@ -72,7 +72,7 @@ impl Node {
         // This node has asked for each page, and asks for only a few at a time.
         let is_wanted = matches!(lane, Lane::CatchUp(_) | Lane::Page(_));
         if (is_full && !matches!(lane, Lane::Page(_)))
-            || !(fetches.is_empty() || is_wanted || self.store.may_fetch(now, priority))
+            || !(fetches.is_empty() || is_wanted || self.store.fetches.has_room(now, priority))
         {
             self.outbox.counters.disk_refusals += 1;
             if is_request || before.is_none() {
@@ -86,7 +86,7 @@ impl Node {
             }
             fetches.clear();
         }
-        let own = self.store.fetch(&mut self.outbox, now, priority, fetches);
+        let own = self.store.fetches.begin(&mut self.outbox, now, priority, fetches);
         if let Some(ticket) = own {
             self.lanes.await_ticket(ticket, lane);
         }
@@ -128,7 +128,8 @@ impl Node {
     }
 
     pub(super) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) {
-        if self.store.on_fetched(self.cluster.now(), ticket, fetched)
+        self.store.replica().keep(fetched);
+        if self.store.fetches.on_fetched(self.cluster.now(), ticket)
             && let Some(lane) = self.lanes.end_ticket(ticket)
         {
             self.advance(lane);
@@ -149,7 +150,10 @@ impl Node {
     fn advance(&mut self, lane: Lane) {
         let now = self.cluster.now();
         while let Some(queued) = self.lanes.pop_if(lane, |queued| {
-            queued.until <= now || queued.ticket.is_none_or(|ticket| !self.store.is_fetching(ticket, now))
+            queued.until <= now
+                || queued
+                    .ticket
+                    .is_none_or(|ticket| !self.store.fetches.is_running(ticket, now))
         }) {
             self.resume(queued);
         }

@@ -1,4 +1,4 @@
-//! The conformance suite for storage engines. `conformance!(name, Place)` runs all tests on an engine, and compares random
+//! The conformance suite for storage engines. `conformance!(name, Medium)` runs all tests on an engine, and compares random
 //! histories with plain maps.
 
 #![allow(clippy::unwrap_used)]
@@ -11,8 +11,8 @@ use proptest::prelude::*;
 
 use super::{Batch, Engine, EngineError, Finding, MAX_ENGINE_KEY_BYTES, Space};
 
-/// A place where an engine's records survive while it is closed, so that tests can reopen it.
-pub(crate) trait Place {
+/// Where an engine's records survive while it is closed, so that tests can reopen it.
+pub(crate) trait Medium {
     type Opened: Engine;
 
     fn empty() -> Self;
@@ -22,50 +22,50 @@ pub(crate) trait Place {
 }
 
 macro_rules! conformance {
-    ($name:ident, $place:ty) => {
+    ($name:ident, $medium:ty) => {
         mod $name {
             use super::*;
             use $crate::engine::conformance as suite;
 
             #[test]
             fn reads_return_the_last_put() {
-                suite::reads_return_the_last_put::<$place>();
+                suite::reads_return_the_last_put::<$medium>();
             }
             #[test]
             fn spaces_are_separate() {
-                suite::spaces_are_separate::<$place>();
+                suite::spaces_are_separate::<$medium>();
             }
             #[test]
             fn scans_are_ordered_and_bounded() {
-                suite::scans_are_ordered_and_bounded::<$place>();
+                suite::scans_are_ordered_and_bounded::<$medium>();
             }
             #[test]
             fn scans_stop_when_the_visitor_breaks() {
-                suite::scans_stop_when_the_visitor_breaks::<$place>();
+                suite::scans_stop_when_the_visitor_breaks::<$medium>();
             }
             #[test]
             fn the_last_change_to_a_record_wins() {
-                suite::the_last_change_to_a_record_wins::<$place>();
+                suite::the_last_change_to_a_record_wins::<$medium>();
             }
             #[test]
             fn values_of_all_sizes_are_kept() {
-                suite::values_of_all_sizes_are_kept::<$place>();
+                suite::values_of_all_sizes_are_kept::<$medium>();
             }
             #[test]
             fn synced_records_survive_reopening() {
-                suite::synced_records_survive_reopening::<$place>();
+                suite::synced_records_survive_reopening::<$medium>();
             }
             #[test]
             fn too_long_keys_are_rejected_before_writing() {
-                suite::too_long_keys_are_rejected_before_writing::<$place>();
+                suite::too_long_keys_are_rejected_before_writing::<$medium>();
             }
             #[test]
             fn the_size_grows_with_the_data() {
-                suite::the_size_grows_with_the_data::<$place>();
+                suite::the_size_grows_with_the_data::<$medium>();
             }
             #[test]
             fn prop_any_history_matches_plain_maps() {
-                suite::any_history_matches_plain_maps::<$place>();
+                suite::any_history_matches_plain_maps::<$medium>();
             }
         }
     };
@@ -92,9 +92,9 @@ fn keys(engine: &impl Engine, space: Space, from: &[u8], until: Option<&[u8]>, l
     found
 }
 
-pub(crate) fn reads_return_the_last_put<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn reads_return_the_last_put<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     assert_eq!(engine.get(Space::Object, b"k"), Ok(None));
     for value in [&b"first"[..], b"", b"a longer second value", b"x"] {
         put(&mut engine, Space::Object, b"k", value);
@@ -112,9 +112,9 @@ pub(crate) fn reads_return_the_last_put<P: Place>() {
     );
 }
 
-pub(crate) fn spaces_are_separate<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn spaces_are_separate<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     for space in Space::ALL {
         put(&mut engine, space, b"k", space.name().as_bytes());
         put(&mut engine, space, b"\xff\xff\xff\xff", b"last");
@@ -128,9 +128,9 @@ pub(crate) fn spaces_are_separate<P: Place>() {
     }
 }
 
-pub(crate) fn scans_are_ordered_and_bounded<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn scans_are_ordered_and_bounded<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     for key in [&b"b"[..], b"a", b"c\x00", b"c", b"\xff", b"a\x00z"] {
         put(&mut engine, Space::Index, key, key);
     }
@@ -142,9 +142,9 @@ pub(crate) fn scans_are_ordered_and_bounded<P: Place>() {
     assert_eq!(keys(&engine, Space::Index, b"\xff\x00", None, 99), all[..0]);
 }
 
-pub(crate) fn scans_stop_when_the_visitor_breaks<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn scans_stop_when_the_visitor_breaks<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     let mut batch = Batch::new();
     for number in 0..500_u32 {
         batch.put(Space::Log, number.to_be_bytes().to_vec(), Bytes::from_static(b"v"));
@@ -154,9 +154,9 @@ pub(crate) fn scans_stop_when_the_visitor_breaks<P: Place>() {
     assert_eq!(keys(&engine, Space::Log, b"", None, 1000).len(), 500);
 }
 
-pub(crate) fn the_last_change_to_a_record_wins<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn the_last_change_to_a_record_wins<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     let long = vec![7; 200_000];
     let mut batch = Batch::new();
     batch.put(Space::Meta, &b"a"[..], long.clone());
@@ -174,8 +174,8 @@ pub(crate) fn the_last_change_to_a_record_wins<P: Place>() {
     assert_eq!(keys(&engine, Space::Meta, b"", None, 99), [&b"a"[..], b"c"]);
 }
 
-pub(crate) fn values_of_all_sizes_are_kept<P: Place>() {
-    let place = P::empty();
+pub(crate) fn values_of_all_sizes_are_kept<M: Medium>() {
+    let medium = M::empty();
     let sizes = [
         0,
         1,
@@ -193,7 +193,7 @@ pub(crate) fn values_of_all_sizes_are_kept<P: Place>() {
         0,
     ];
     let value = |size: usize| (0..size).map(|at| (at * 31 % 251) as u8).collect::<Vec<u8>>();
-    let mut engine = place.open();
+    let mut engine = medium.open();
     for size in sizes {
         put(&mut engine, Space::Object, b"one key", &value(size));
         put(
@@ -209,7 +209,7 @@ pub(crate) fn values_of_all_sizes_are_kept<P: Place>() {
     }
     engine.syncer().sync().unwrap();
     drop(engine);
-    let mut engine = place.open();
+    let mut engine = medium.open();
     for size in sizes {
         assert!(
             engine
@@ -233,10 +233,10 @@ pub(crate) fn values_of_all_sizes_are_kept<P: Place>() {
     assert_eq!(engine.get(Space::Object, b"key 8388608"), Ok(None));
 }
 
-pub(crate) fn synced_records_survive_reopening<P: Place>() {
-    let place = P::empty();
+pub(crate) fn synced_records_survive_reopening<M: Medium>() {
+    let medium = M::empty();
     for round in 0..5_u8 {
-        let mut engine = place.open();
+        let mut engine = medium.open();
         for before in 0..round {
             assert_eq!(
                 engine.get(Space::Object, &[before]).unwrap().as_deref(),
@@ -248,9 +248,9 @@ pub(crate) fn synced_records_survive_reopening<P: Place>() {
     }
 }
 
-pub(crate) fn too_long_keys_are_rejected_before_writing<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn too_long_keys_are_rejected_before_writing<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     let mut batch = Batch::new();
     batch.put(Space::Object, &b"fine"[..], Bytes::new());
     batch.put(Space::Object, vec![1; MAX_ENGINE_KEY_BYTES + 1], Bytes::new());
@@ -267,9 +267,9 @@ pub(crate) fn too_long_keys_are_rejected_before_writing<P: Place>() {
     put(&mut engine, Space::Object, &[1; MAX_ENGINE_KEY_BYTES], b"just fits");
 }
 
-pub(crate) fn the_size_grows_with_the_data<P: Place>() {
-    let place = P::empty();
-    let mut engine = place.open();
+pub(crate) fn the_size_grows_with_the_data<M: Medium>() {
+    let medium = M::empty();
+    let mut engine = medium.open();
     engine.room().unwrap();
     for number in 0..40_u8 {
         put(&mut engine, Space::Object, &[number], &[number; 100_000]);
@@ -319,15 +319,15 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 type Twin = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
-pub(crate) fn any_history_matches_plain_maps<P: Place>() {
+pub(crate) fn any_history_matches_plain_maps<M: Medium>() {
     let config = ProptestConfig {
         cases: 24,
         failure_persistence: None,
         ..ProptestConfig::default()
     };
     proptest!(config, |(steps in prop::collection::vec(any_step(), 1..40))| {
-        let place = P::empty();
-        let mut engine = place.open();
+        let medium = M::empty();
+        let mut engine = medium.open();
         let mut twin = Twin::new();
         for step in steps {
             match step {
@@ -340,7 +340,7 @@ pub(crate) fn any_history_matches_plain_maps<P: Place>() {
                 Step::Reopen => {
                     engine.syncer().sync().unwrap();
                     drop(engine);
-                    engine = place.open();
+                    engine = medium.open();
                 }
                 Step::Scan(space, from, until, limit) => {
                     let expected = twin
@@ -355,7 +355,7 @@ pub(crate) fn any_history_matches_plain_maps<P: Place>() {
         }
         engine.syncer().sync().unwrap();
         drop(engine);
-        let engine = place.open();
+        let engine = medium.open();
         for space in Space::ALL {
             let mut found = Vec::new();
             engine

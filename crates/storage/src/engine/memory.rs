@@ -214,9 +214,9 @@ impl Syncer for MemorySyncer {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::engine::conformance::{Place, conformance};
+    use crate::engine::conformance::{Medium, conformance};
 
-    impl Place for MemoryEngine {
+    impl Medium for MemoryEngine {
         type Opened = MemoryEngine;
 
         fn empty() -> MemoryEngine {

@@ -535,7 +535,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::engine::conformance::{Place, conformance};
+    use crate::engine::conformance::{Medium, conformance};
 
     struct Directory(TempDir);
 
@@ -545,7 +545,7 @@ mod tests {
         }
     }
 
-    impl Place for Directory {
+    impl Medium for Directory {
         type Opened = SledEngine;
 
         fn empty() -> Directory {

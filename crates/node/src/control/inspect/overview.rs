@@ -226,7 +226,7 @@ fn overview(
             .view(cluster, control.store)
             .unwrap_or_default(),
         partitions: control.store.replica().layout().partitions().count(),
-        regions: control.store.region_views(cluster),
+        regions: control.store.region_lags.views(cluster),
         change: is_changing.then(|| change_views(cluster, control.store).swap_remove(0)),
         consumers: consumer_views(cluster, control.catalog, control.store),
         links: link_views(cluster, control.catalog, control.store),

@@ -176,7 +176,7 @@ fn own_partitions(
     let samples = |node: &&NodeId| cluster.is_reachable(**node);
     let is_mine = move |partition: &PartitionId| {
         let first = topology.and_then(|topology| topology.preference_list(*partition).owners.iter().find(samples));
-        first == Some(&cluster.me()) && !store.is_recovering(*partition)
+        first == Some(&cluster.me()) && !store.replica().is_recovering(*partition)
     };
     let partitions = store.replica().layout().partitions();
     let first = partitions.at(placement, Position(from)).index;

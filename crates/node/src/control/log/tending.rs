@@ -113,7 +113,7 @@ fn campaign_in_turn(control: &mut Control<'_>) {
             .filter_map(|voter| cluster.round_trips().to(*voter))
             .max()
             .unwrap_or_default(),
-        sync_time: control.store.sync_time(),
+        sync_time: control.store.durable.sync_time(),
     };
     let times = (cluster.now(), cluster.now() + TEND_AFTER);
     log.election = Some(turns.follow(log.election, &mut log.replica, times, || control.rng.random()));

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::backup::backup_reply;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
+use crate::data::store::history::knows_token;
 use crate::data::{Context, DataPath};
 use crate::requester::Requester;
 
@@ -104,7 +105,7 @@ fn source_facts(
     let bucket = &request.bucket;
     Ok(SourceFacts {
         origin: origin(cluster, bucket, cx.catalog.bucket_config(cluster, bucket).placement)?,
-        losses: cx.store.losses.of_cluster,
+        losses: cx.store.losses(),
         is_declared: cx
             .catalog
             .buckets()
@@ -114,7 +115,7 @@ fn source_facts(
         may_lack_links: !cluster.is_current(),
         reach: cx.catalog.links().reach_of(bucket),
         knows_token: match (&request.since, page) {
-            (Since::Token(token), None) => is_place_known || cx.store.knows_token(cluster, bucket, token),
+            (Since::Token(token), None) => is_place_known || knows_token(&cx.store.witness, cluster, bucket, token),
             _ => true,
         },
         is_unanimous: page.is_some_and(|page| page.is_unanimous),

@@ -213,7 +213,9 @@ pub(crate) fn on_probe(
 
 /// Whether this node has every write of the partition that it has acknowledged, so that it would count in a strict read.
 fn counts_in_strict_read(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
-    cluster.is_epoch_confirmed() && !store.is_recovering(partition) && store.has_all_acknowledged(cluster, partition)
+    cluster.is_epoch_confirmed()
+        && !store.replica.is_recovering(partition)
+        && store.confirmation.has_all_acknowledged(cluster, partition)
 }
 
 /// The partitions that this node owns together with each peer.

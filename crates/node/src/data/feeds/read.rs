@@ -50,7 +50,7 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
     let is_mine = |partition| serves_pull(cluster, pull, partition);
     if cx.store.replica.is_any_recovering()
         && !cluster
-            .partitions_where(|partition| cx.store.is_recovering(partition) && is_mine(partition))
+            .partitions_where(|partition| cx.store.replica.is_recovering(partition) && is_mine(partition))
             .is_empty()
     {
         return Err(Refusal::Recovering);
@@ -59,10 +59,10 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
 
     match &pull.from {
         PullFrom::End => Ok(empty_pull(place_in_log(cluster, cx.store.replica.log_end()))),
-        PullFrom::Log(place) if pull.values.are_joined() && cx.store.is_ahead_of_log(cluster, *place) => {
+        PullFrom::Log(place) if pull.values.are_joined() && cx.store.witness.is_ahead_of_log(cluster, *place) => {
             Err(Refusal::Restored)
         }
-        PullFrom::Log(place) if !cx.store.knows_place(cluster, *place) => Err(Refusal::TooOld),
+        PullFrom::Log(place) if !cx.store.witness.knows_place(cluster, *place) => Err(Refusal::TooOld),
         PullFrom::Log(place) => match gaps_in_log(cluster, cx.store, pull, *place) {
             Some(gaps) => Ok(Pulled {
                 gaps,
@@ -82,7 +82,7 @@ pub(super) fn fetches_for(cluster: &Cluster, store: &Store, pull: &Pull, stage: 
     match (&pull.from, stage) {
         (PullFrom::End, _) => Vec::new(),
         (PullFrom::Log(place), _)
-            if !store.knows_place(cluster, *place) || position_of(*place) >= replica.log_end() =>
+            if !store.witness.knows_place(cluster, *place) || position_of(*place) >= replica.log_end() =>
         {
             Vec::new()
         }
@@ -264,7 +264,8 @@ pub(super) fn event_of(
             token: token_of(cluster, &change.address, &object),
             revision: cx
                 .store
-                .frontier(strong::group_of(&change.address))
+                .frontiers
+                .get(strong::group_of(&change.address))
                 .map(|frontier| frontier.revision),
             state: KeyState::Absent { reason },
         }
@@ -354,7 +355,7 @@ pub(super) fn bare_event(address: &Address, state: KeyState) -> KeyEvent {
 
 pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<Object, Refusal> {
     let is_strong = address.partition.placement.is_strong();
-    if is_strong && !cx.store.is_exact(strong::group_of(address)) {
+    if is_strong && !cx.store.copy_of(strong::group_of(address)).is_exact() {
         return Err(Refusal::Recovering);
     }
     let object = cx.store.replica.read(address).map_err(|error| {

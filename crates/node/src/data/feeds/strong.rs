@@ -60,7 +60,7 @@ pub(super) fn check_present(cx: &Context<'_>, pull: &Pull) -> Result<(), Refusal
     let is_served = |group: &Group| serves_pull(cx.cluster, pull, group.partition(topology.ring().partitions()));
     let has_all = |group: Group| {
         let needed = Frontier::dots_in(group, &pull.at_least);
-        needed.is_empty() || (needed.is_subset(cx.store.clock_of(group)) && cx.store.is_exact(group))
+        needed.is_empty() || (needed.is_subset(cx.store.copy_of(group).clock) && cx.store.copy_of(group).is_exact())
     };
     let mut served = topology.groups_of(pull.placement).filter(is_served);
     served.all(has_all).then_some(()).ok_or(Refusal::Recovering)

@@ -162,7 +162,7 @@ pub(crate) fn regional_coordinators(
             home != Some(region),
             !serves(*owner),
             cluster.round_trip_to(region),
-            store.penalty(cluster, *owner),
+            store.late.penalty(cluster, *owner),
         )
     });
     if all.is_empty() && mode == Mode::Sloppy {

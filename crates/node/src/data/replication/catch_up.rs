@@ -32,7 +32,7 @@ use crate::data::Context;
 use crate::data::replication::closing::adopt_closed;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
-use crate::data::store::damage::Cause;
+use crate::data::store::confirmation::Cause;
 use crate::data::store::fetches::Readahead;
 use crate::data::store::heard::Heard;
 use crate::outbox::Outbox;
@@ -252,11 +252,12 @@ impl CatchUp {
     /// Requests partitions again that became unconfirmed or lost data. Answers to earlier requests are ignored, because they
     /// bring only what was missing when the request was sent.
     pub(crate) fn restart_recoveries(&mut self, cluster: &Cluster, store: &mut Store) {
-        if store.recovery.begun.is_empty() {
+        let restarts = store.confirmation.take_restarts();
+        if restarts.is_empty() {
             return;
         }
         let now = cluster.now();
-        for (partition, cause) in std::mem::take(&mut store.recovery.begun) {
+        for (partition, cause) in restarts {
             self.restart_requests(partition, now);
             if cause == Cause::Damage {
                 self.streams.remove(&partition);

@@ -198,7 +198,8 @@ impl Closing {
         let is_own = ballot == self.id;
         match step {
             ClosingStep::Freeze => {
-                if cx.store.freeze(cluster, cx.outbox, from, below) && requests.is_free_of(cx.store, from, below) {
+                if cx.store.frozen.freeze(cluster, cx.outbox, from, below) && requests.is_free_of(cx.store, from, below)
+                {
                     self.send(cx, requests, from, ballot, ClosingStep::Free);
                 }
             }
@@ -213,7 +214,7 @@ impl Closing {
                     && is_frozen
                     && is_complete
                     && cluster.is_incarnation_safe()
-                    && cx.store.try_allow_closing(cluster, cx.catalog)
+                    && cx.store.losses_mut().try_allow_closing(cluster, cx.catalog)
                 {
                     // A shelved clock may have a write that the owners have lost, and this node may not know that yet.
                     cx.store.replica.drop_open_from_shelf(from.0, below);
@@ -225,7 +226,7 @@ impl Closing {
                 }
             }
             ClosingStep::Close { partitions } => {
-                if cx.store.freeze(cluster, cx.outbox, from, below) && cx.store.losses.pending.is_none() {
+                if cx.store.frozen.freeze(cluster, cx.outbox, from, below) && !cx.store.losses.has_pending() {
                     close(cx, from, below, partitions);
                 }
             }

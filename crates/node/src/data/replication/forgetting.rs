@@ -22,6 +22,7 @@ use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
+use crate::data::store::history::batch_read_by;
 
 /// Keys that a round looks at, and the pause after it: some 10,000 per second.
 const MAX_LOOKS: usize = 512;
@@ -92,7 +93,8 @@ impl Cutoff {
 impl Forgetting {
     pub(crate) fn next_deadline(&self, store: &Store, catalog: &Catalog) -> Option<Instant> {
         // A cluster that is only a source has such records only after a loss.
-        let may_have_records = catalog.links().has_had_any() || (store.has_had_followers() && store.losses().last > 0);
+        let may_have_records =
+            catalog.links().has_had_any() || (store.losses.has_had_followers() && store.losses().last > 0);
         may_have_records.then_some(self.next_round)
     }
 
@@ -190,9 +192,9 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
     for (_, follower) in cx.catalog.followers(bucket) {
         cutoff.batch = cutoff
             .batch
-            .min(cx.store.batch_read_by(cx.cluster, follower).unwrap_or(0));
+            .min(batch_read_by(&cx.store.witness, cx.cluster, follower).unwrap_or(0));
     }
-    if cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
+    if cx.store.losses.has_unchecked(cx.cluster, cx.catalog, bucket) {
         // A repair may yet bring what was deleted.
         cutoff.batch = 0;
     }

@@ -98,13 +98,12 @@ impl Handoff {
     pub(crate) fn handoff_round(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         let now = cluster.now();
-        if cx.store.hints_due.is_none_or(|at| at > now) {
+        if !cx.store.hint_timer.take_due(now) {
             return;
         }
-        cx.store.hints_due = None;
         cx.store.drop_damaged_hints(cluster, cx.outbox);
         if !cluster.is_epoch_confirmed() || cx.store.is_given_up {
-            return cx.store.schedule_handoff(cluster);
+            return cx.store.hint_timer.schedule(cluster.now());
         }
         take_own_hints(cx);
         reassign_overdue_hints(cx);
@@ -117,7 +116,7 @@ impl Handoff {
             }
         }
         if !waiting.is_empty() {
-            cx.store.schedule_handoff(cluster);
+            cx.store.hint_timer.schedule(cluster.now());
         }
     }
 
@@ -298,7 +297,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
     }
     if taken > 0 {
         // There may be more.
-        cx.store.hints_due = Some(cluster.now() + OWN_HINTS_PAUSE);
+        cx.store.hint_timer.set(cluster.now() + OWN_HINTS_PAUSE);
     }
 }
 

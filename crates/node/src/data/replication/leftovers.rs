@@ -72,7 +72,7 @@ impl Leftovers {
             let partitions = store.replica.partitions();
             let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.holds(*partition)).collect();
             for partition in unwanted {
-                if may_shelve && held_before.contains(&partition) && !store.is_recovering(partition) {
+                if may_shelve && held_before.contains(&partition) && !store.replica.is_recovering(partition) {
                     store.replica.shelve(partition);
                 } else {
                     store.replica.forget(partition);
@@ -92,7 +92,7 @@ impl Leftovers {
     pub(crate) fn delete_some(&mut self, cx: &mut Context<'_>) {
         let cluster = cx.cluster;
         let now = cluster.now();
-        if !self.pace.is_due(now, cx.store.is_busy(cluster)) || cx.store.failed.is_some() {
+        if !self.pace.is_due(now, cx.store.clients.is_busy(cluster)) || cx.store.failed.is_some() {
             return;
         }
         // After an error, the next step tries again. Until the data is gone, listings must leave it out.

@@ -85,7 +85,7 @@ impl Scrub {
         let cluster = cx.cluster;
         let now = cluster.now();
         let begins = self.at.is_none();
-        if !self.pace.is_due(now, cx.store.is_busy(cluster))
+        if !self.pace.is_due(now, cx.store.clients.is_busy(cluster))
             || cluster.settings().scrub_bytes_per_second == 0
             || (begins && now < self.next_pass)
             || cx.store.failed.is_some()
@@ -111,7 +111,7 @@ impl Scrub {
     fn rate_after(&mut self, cx: &Context<'_>, bytes: usize) -> f64 {
         let (settings, now) = (cx.cluster.settings(), cx.cluster.now());
         let limit = settings.scrub_bytes_per_second as f64;
-        let (is_busy, reads_wait) = (cx.store.is_busy(cx.cluster), cx.store.replica.reads_wait());
+        let (is_busy, reads_wait) = (cx.store.clients.is_busy(cx.cluster), cx.store.replica.reads_wait());
         if self.is_urgent || !(is_busy || reads_wait) {
             return limit;
         }
@@ -130,7 +130,7 @@ impl Scrub {
 impl LastCopyCheck {
     fn check_some(&mut self, cx: &mut Context<'_>) {
         let now = cx.cluster.now();
-        if !self.pace.is_due(now, cx.store.is_busy(cx.cluster)) || cx.store.failed.is_some() {
+        if !self.pace.is_due(now, cx.store.clients.is_busy(cx.cluster)) || cx.store.failed.is_some() {
             return;
         }
         let Some(from) = cx.store.next_unchecked(cx.cluster) else {
@@ -215,7 +215,7 @@ impl IndexCheck {
     /// After records were lost, removes their keys from the index, a few at a time.
     pub(crate) fn check_some(&mut self, cx: &mut Context<'_>) {
         let now = cx.cluster.now();
-        if !self.pace.is_due(now, cx.store.is_busy(cx.cluster))
+        if !self.pace.is_due(now, cx.store.clients.is_busy(cx.cluster))
             || cx.store.replica.is_index_checked()
             || cx.store.failed.is_some()
         {

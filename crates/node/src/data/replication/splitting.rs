@@ -34,7 +34,7 @@ impl Splitting {
 
     pub(crate) fn prepare_some(&mut self, cx: &mut Context<'_>) {
         let (cluster, now) = (cx.cluster, cx.cluster.now());
-        let is_busy = cx.store.is_busy(cluster);
+        let is_busy = cx.store.clients.is_busy(cluster);
         if !self.pace.is_due(now, is_busy) || !has_work(cx.store) {
             return;
         }

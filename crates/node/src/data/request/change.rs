@@ -147,7 +147,8 @@ impl Requests {
             None => plan.who.is_owner(),
         };
         cx.store
-            .observe(cluster, before.versions().iter().map(|(_, version)| version));
+            .stamps
+            .observe_versions(cluster, before.versions().iter().map(|(_, version)| version));
         let (modified, expires) = stamp_write(cluster, cx.store, options.expiry);
         let lifetime = match expires {
             None => Lifetime::OfTheCounter,

@@ -90,7 +90,8 @@ impl Requests {
             .into_iter()
             .fold(write.delta.object.clone(), Object::join);
         cx.store
-            .observe(cx.cluster, all.versions().iter().map(|(_, version)| version));
+            .stamps
+            .observe_versions(cx.cluster, all.versions().iter().map(|(_, version)| version));
         let latest = all.versions().iter().map(|(_, version)| version.modified).max();
         let context = match hearing.promise {
             Promise::IsSeen => {
@@ -150,7 +151,7 @@ impl Requests {
         mut request: KeyRequest,
         (missed, latest): (String, Timestamp),
     ) {
-        cx.store.observe_stamp(cx.cluster, latest);
+        _ = cx.store.stamps.observe(cx.cluster, latest);
         if let Operation::Write { token, .. } = &mut request.operation {
             *token = Some(missed);
         }

@@ -150,7 +150,7 @@ impl Behaviour for Task<ForwardWork> {
         let work = &self.work;
         if cx.cluster.now() < self.deadline {
             cx.outbox.counters.failovers += u64::from(!work.candidates.is_empty());
-            cx.store.note_late(cx.cluster, work.attempts.last_pending().into_iter());
+            cx.store.late.add(cx.cluster, work.attempts.last_pending().into_iter());
             return data.requests.forward_to_next(cx, self);
         }
         let failure = timed_out(work.required, 0, work.outcome());
@@ -387,7 +387,7 @@ impl Requests {
         coordinator: NodeId,
         latest: Timestamp,
     ) {
-        let can_follow = cx.store.clock.observe(cx.cluster.wall_millis(), latest).is_ok();
+        let can_follow = cx.store.stamps.observe(cx.cluster, latest).is_ok();
         let work = &mut task.work;
         if work.deletes() && !can_follow {
             let failure = work.unreachable();
@@ -443,7 +443,7 @@ impl Requests {
         }
         if let Ok(Answer::Found(found)) = &reply {
             // The client's next write through this node must be later than what it is shown.
-            cx.store.observe(cx.cluster, &found.versions);
+            cx.store.stamps.observe_versions(cx.cluster, &found.versions);
         }
         match reply {
             Err(Failure::Contended { token, latest }) if !work.request.operation.is_conditional() => {

@@ -80,7 +80,7 @@ impl Requests {
             && (token.is_some() || matches!(condition, Some(Condition::Match(_))) || request.seen.is_some())
         {
             // The write must be later than what its client has seen, even if its coordinator lacks that (ADR 16).
-            cx.store.observe_peer_clocks(cluster);
+            cx.store.stamps.observe_peer_clocks(cluster);
         }
         let address = cluster.address(&request.bucket, &request.key, config.placement)?;
         check_levels(cluster, &request.bucket, &config, &request.options)?;
@@ -96,7 +96,11 @@ impl Requests {
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
         let is_regional = cluster.is_regional(address.partition.placement);
-        if is_read && !is_regional && cluster.owns(address.partition) && !cx.store.is_recovering(address.partition) {
+        if is_read
+            && !is_regional
+            && cluster.owns(address.partition)
+            && !cx.store.replica.is_recovering(address.partition)
+        {
             // This saves finding the other owners twice.
             return self.try_coordinate(cx, requester, ResolvedRequest::of_client(request, address, options));
         }
@@ -106,7 +110,7 @@ impl Requests {
             participants(cluster, cx.store, &address, &options, stores)
         };
         // An owner can read its own object without a message.
-        let reads_here = is_read && who.is_owner() && !cx.store.is_recovering(address.partition);
+        let reads_here = is_read && who.is_owner() && !cx.store.replica.is_recovering(address.partition);
         let candidates = if reads_here {
             Vec::new()
         } else if is_read {
@@ -228,13 +232,16 @@ impl Requests {
             options,
         } = resolved;
         let serves = match request.operation {
-            Operation::Get => !cx.store.is_recovering(address.partition),
-            _ => cx.store.may_coordinate(cluster, address.partition, options.mode),
+            Operation::Get => !cx.store.replica.is_recovering(address.partition),
+            _ => cx
+                .store
+                .confirmation
+                .may_coordinate(cluster, &cx.store.replica, address.partition, options.mode),
         };
         // A new owner that still copies the partition is not asked for it yet. Until then, it can stand in for others like any node.
         if cluster.owns(address.partition) && !serves {
             let partition = address.partition;
-            let reason = if cx.store.is_recovering(partition) {
+            let reason = if cx.store.replica.is_recovering(partition) {
                 format!("partition {partition} is recovering on this node; its other owners serve it meanwhile")
             } else {
                 format!(
@@ -436,7 +443,12 @@ pub(super) fn has_what_was_forgotten(
 ) -> bool {
     match options.least {
         0 => true,
-        1 => cluster.owns(partition) && store.has_caught_up_with(cluster, partition, 1, Counted::All),
+        1 => {
+            cluster.owns(partition)
+                && store
+                    .confirmation
+                    .has_caught_up_with(cluster, partition, 1, Counted::All)
+        }
         _ => false,
     }
 }

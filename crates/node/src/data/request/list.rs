@@ -171,7 +171,10 @@ impl Requests {
             let part = local_part(cx, &peer_list(cx, id, cluster.me(), &work, &options));
             let part = part.map_err(|detail| Failure::Damaged { detail })?;
             work.parts.insert(cluster.me(), part);
-            let behind = cx.store.behind_in(cluster, config.placement);
+            let behind = cx
+                .store
+                .gaps
+                .behind_in(cluster, &cx.store.region_lags, config.placement);
             work.answered.push((cluster.me(), behind));
         }
         for &node in &work.waiting {
@@ -279,7 +282,11 @@ fn peer_list(cx: &Context<'_>, id: TaskId, to: NodeId, work: &ListWork, options:
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
     let placement = cx.catalog.bucket_config(cx.cluster, &page.bucket).placement;
-    let result = if !cx.store.admit_peer_request(cx.cluster, cx.outbox, page.deadline) {
+    let result = if !cx
+        .store
+        .clients
+        .admit_peer_request(cx.cluster, cx.outbox, page.deadline)
+    {
         Err(Refusal::Expired)
     } else if placement.number() != page.placement.number() || cx.catalog.seal_of(&page.bucket) != page.seal {
         cx.catalog.send_metadata(cx.outbox, from);
@@ -296,7 +303,7 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     let message = Message::Listed {
         request: page.request,
         result,
-        behind: cx.store.behind_in(cx.cluster, placement),
+        behind: cx.store.gaps.behind_in(cx.cluster, &cx.store.region_lags, placement),
     };
     cx.outbox.send(from, message);
 }
@@ -307,10 +314,16 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
         return false;
     }
     let is_confirmed = |partition: PartitionId| {
-        let is_near_enough = || store.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
-        store.has_all_acknowledged(cluster, partition) || cluster.is_regional(partition.placement) && is_near_enough()
+        let is_near_enough = || {
+            store
+                .confirmation
+                .has_caught_up_with(cluster, partition, u8::MAX, Counted::Region)
+        };
+        store.confirmation.has_all_acknowledged(cluster, partition)
+            || cluster.is_regional(partition.placement) && is_near_enough()
     };
-    let is_complete = |partition| !store.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
+    let is_complete =
+        |partition| !store.replica.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
     (!store.replica.is_any_recovering() && store.confirmation.is_complete())
         || cluster
@@ -323,7 +336,7 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
 /// Whether this node has all keys of a partition. Others are left out of its listings: it is copying the partition, or has
 /// handed it over and not deleted it yet.
 fn lists(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
-    cluster.holds(partition) && !store.is_recovering(partition)
+    cluster.holds(partition) && !store.replica.is_recovering(partition)
 }
 
 fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {

@@ -51,7 +51,7 @@ impl Requests {
         // After a loss, only other owners may know that a client has deleted what the export brings back.
         let may_be_deleted = || {
             cx.catalog.links().check_no_standby(&address.bucket).is_ok()
-                && cx.store.has_unchecked_loss(cluster, cx.catalog, &address.bucket)
+                && cx.store.losses.has_unchecked(cluster, cx.catalog, &address.bucket)
         };
         // Other owners may have the original of a counter that arrives as a copy, or the other way round.
         let is_counter = options.policy == ConflictPolicy::Counter;
@@ -87,7 +87,7 @@ impl Requests {
             origin: own,
             policy: options.policy,
             wall_ms: cluster.wall_millis(),
-            before_loss_ms: cx.store.before_loss_ms(cluster, Loss::Possible),
+            before_loss_ms: cx.store.losses.before_loss_ms(cluster, Loss::Possible),
         };
         let admitted = match known.admit(merge.export, &caution, receiver) {
             Ok(admitted) => admitted,
@@ -101,7 +101,8 @@ impl Requests {
         let Merge { object, dots, effect } =
             known.merge(own, admitted, || cx.store.replica.next_dot(address.partition, actor));
         cx.store
-            .observe(cluster, object.versions().iter().map(|(_, version)| version));
+            .stamps
+            .observe_versions(cluster, object.versions().iter().map(|(_, version)| version));
         let effect = match effect {
             MergeEffect::Applied | MergeEffect::Concurrent if brings_copy && caution.has_other_links => {
                 MergeEffect::CopyAdded

@@ -48,7 +48,7 @@ impl Requests {
         }
         if identity
             .as_deref()
-            .is_some_and(|identity| cx.store.has_frozen_dot(identity))
+            .is_some_and(|identity| cx.store.frozen.has_dot_of(identity))
         {
             return;
         }

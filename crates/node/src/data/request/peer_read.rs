@@ -21,7 +21,11 @@ pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) 
     let result = if !cx.catalog.serves(cx.cluster, &read.at.bucket, read.at.placement) {
         cx.catalog.send_metadata(cx.outbox, from);
         Err(Refusal::Expired)
-    } else if cx.store.admit_peer_request(cx.cluster, cx.outbox, read.deadline) {
+    } else if cx
+        .store
+        .clients
+        .admit_peer_request(cx.cluster, cx.outbox, read.deadline)
+    {
         known_to_peer(cx, read)
     } else {
         Err(Refusal::Expired)
@@ -44,7 +48,11 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
         return Ok(Known::Same);
     }
     let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
-    if !cx.store.counts_in_read(cluster, address.partition, r, counted) {
+    if !cx
+        .store
+        .confirmation
+        .counts_in_read(cluster, address.partition, r, counted)
+    {
         return Ok(Known::Unconfirmed(object));
     }
     Ok(match request.omit {
@@ -71,14 +79,16 @@ pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address
     usize::from(r) < cluster.owner_count(address.partition)
         && store.remembers_digest(address, digest)
         && check_readable(cluster, store, address).is_ok()
-        && store.counts_in_read(cluster, address.partition, r, counted)
+        && store
+            .confirmation
+            .counts_in_read(cluster, address.partition, r, counted)
 }
 
 /// Whether others may see this node's copy of a key.
 fn check_readable(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
     if !cluster.holds(address.partition) {
         Err(Refusal::NotOwner)
-    } else if store.is_recovering(address.partition) {
+    } else if store.replica.is_recovering(address.partition) {
         Err(Refusal::Recovering)
     } else {
         Ok(())

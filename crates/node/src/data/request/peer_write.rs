@@ -20,7 +20,11 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
     let PeerWrite {
         request, durability, ..
     } = write;
-    if !cx.store.admit_peer_request(cx.cluster, cx.outbox, write.deadline) {
+    if !cx
+        .store
+        .clients
+        .admit_peer_request(cx.cluster, cx.outbox, write.deadline)
+    {
         let result = Err(Refusal::Expired);
         let message = Message::WriteDone { request, result };
         return cx.outbox.send(from, message);
@@ -85,11 +89,15 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         return Err(Refusal::Expired);
     }
     observe_stamps(cx, &delta);
-    cx.store
-        .check_not_frozen(address.partition, &delta.dots, is_repair && hint_for.is_none())?;
+    cx.store.frozen.check_write(
+        cx.store.replica.clock(address.partition),
+        &delta.dots,
+        is_repair && hint_for.is_none(),
+    )?;
     if !is_repair && hint_for.is_none() {
         cx.store
-            .admit_straggler(cluster, (from, epoch), address.partition, &delta.dots)?;
+            .stragglers
+            .admit(cluster, (from, epoch), address.partition, &delta.dots)?;
     }
     let mut delta = Arc::unwrap_or_clone(delta);
     if let Some(abridged) = abridged.filter(|_| cluster.holds(address.partition)) {
@@ -99,7 +107,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         let completed = own.and_then(|own| abridged.completed_by(own.join(delta.object.clone())));
         // A recovering replica may take a version for removed only because of a void write. It notices that if it gets the version.
         let is_enough =
-            |completed: &Object| !cx.store.is_recovering(address.partition) || abridged.is_whole_in(completed);
+            |completed: &Object| !cx.store.replica.is_recovering(address.partition) || abridged.is_whole_in(completed);
         delta.object = completed.filter(is_enough).ok_or(Refusal::LacksVersions)?;
     }
     match hint_for {
@@ -121,7 +129,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
 /// versions with such timestamps are still stored. Otherwise the owners would never become equal.
 pub(crate) fn observe_stamps(cx: &mut Context<'_>, delta: &Delta) {
     for (_, version) in delta.object.versions() {
-        if let Err(error) = cx.store.clock.observe(cx.cluster.wall_millis(), version.modified) {
+        if let Err(error) = cx.store.stamps.observe(cx.cluster, version.modified) {
             let text = format!(
                 "A peer sent a value of bucket {} whose timestamp comes from a wrong clock: {error}. If the bucket has \
                  \"conflicts\":\"lww\", this value may hide newer ones until its key is written again. Check the clocks of \

@@ -90,7 +90,7 @@ impl Behaviour for Task<ReadWork> {
             work.round.ask_again(&who.as_participants(), local, &mut steps);
             cx.outbox.counters.session_rounds += 1;
         } else {
-            cx.store.note_late(cx.cluster, work.round.awaited());
+            cx.store.late.add(cx.cluster, work.round.awaited());
             work.round.on_slow(&mut steps);
         }
         work.was_slow = true;
@@ -249,14 +249,16 @@ impl Requests {
             Err(failure) => return self.reply(cx, requester, Err(failure)),
         };
         let required = required_near(cluster, cluster.me(), address.partition, &options);
-        let (local, unconfirmed) = if cx
-            .store
-            .counts_in_read(cluster, address.partition, required, options.reads)
-        {
-            (known, None)
-        } else {
-            (None, known)
-        };
+        let (local, unconfirmed) =
+            if cx
+                .store
+                .confirmation
+                .counts_in_read(cluster, address.partition, required, options.reads)
+            {
+                (known, None)
+            } else {
+                (None, known)
+            };
         let mut steps = Vec::new();
         let mut round = ReadRound::start(
             &who.as_participants(),
@@ -503,7 +505,7 @@ impl Requests {
 /// What this node knows of the key as an owner. `None` if it is no owner, is recovering, or the record is damaged.
 fn known_here(cx: &mut Context<'_>, address: &Address, who: &RequestNodes) -> Option<Object> {
     let is_owner = who.owners.contains(&who.me) || cx.cluster.owns(address.partition);
-    if !is_owner || cx.store.is_recovering(address.partition) {
+    if !is_owner || cx.store.replica.is_recovering(address.partition) {
         return None;
     }
     match cx.store.read_stored(address) {
@@ -569,7 +571,12 @@ fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
         },
         seen: work.seen.as_ref().map(|_| Box::new(merged.context().clone())),
         region: cluster.regions_answering(work.address.partition, work.round.quorum()),
-        behind: cx.store.behind(cluster, work.address.partition, work.round.quorum()),
+        behind: cx.store.gaps.behind(
+            cluster,
+            &cx.store.region_lags,
+            work.address.partition,
+            work.round.quorum(),
+        ),
     }))
 }
 

@@ -18,7 +18,7 @@ pub(super) enum Recent {
 #[derive(Debug, Default)]
 pub(super) struct RecentForwards {
     /// `None` while the request runs.
-    requests: BTreeMap<RequestId, Option<Place>>,
+    requests: BTreeMap<RequestId, Option<ReplySpan>>,
     /// The finished requests, oldest first, each with the length of its reply.
     done: VecDeque<(RequestId, usize)>,
     /// Their encoded replies, in the same order. Few are ever read, and an allocation for each would scatter the memory of all requests.
@@ -34,7 +34,7 @@ pub(super) struct RecentForwards {
 
 /// Where a reply is among the bytes of all replies, including the forgotten ones.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct ReplySpan {
     start: u64,
     length: usize,
 }
@@ -46,13 +46,13 @@ impl RecentForwards {
 
     /// Does nothing unless the request is running.
     pub(super) fn finish(&mut self, id: RequestId, reply: &Reply) {
-        let Some(place @ None) = self.requests.get_mut(&id) else {
+        let Some(span @ None) = self.requests.get_mut(&id) else {
             return;
         };
         self.encoded.clear();
         encode_reply(reply, &mut self.encoded);
         let (start, length) = (self.forgotten_bytes + self.replies.len() as u64, self.encoded.len());
-        *place = Some(Place { start, length });
+        *span = Some(ReplySpan { start, length });
         if self.done.len() == MAX_REMEMBERED {
             self.forget_oldest();
         }
@@ -74,12 +74,12 @@ impl RecentForwards {
 
     /// `None` if the request was not begun here, or is forgotten.
     pub(super) fn get(&self, id: RequestId) -> Option<Recent> {
-        let reply = self.requests.get(&id)?.and_then(|place| self.reply_at(place));
+        let reply = self.requests.get(&id)?.and_then(|span| self.reply_at(span));
         Some(reply.map_or(Recent::Running, Recent::Done))
     }
 
     /// `None` if no peer could decode the reply either. The request then counts as running, so it is still not begun again.
-    fn reply_at(&self, Place { start, length }: Place) -> Option<Reply> {
+    fn reply_at(&self, ReplySpan { start, length }: ReplySpan) -> Option<Reply> {
         let start = (start - self.forgotten_bytes) as usize;
         decode_reply(self.replies.range(start..start + length).copied().collect()).ok()
     }

@@ -138,7 +138,10 @@ fn keep_hint(cx: &mut Context<'_>, id: TaskId, work: &mut WriteWork, owner: Node
         .store_hint(cluster, cx.outbox, owner, address, &delta.dots, delta.object.clone())
     {
         Ok(()) if counts => match work.options.durability {
-            Durability::Disk => cx.store.await_own_sync(cluster, cx.outbox, id, Completion::Write),
+            Durability::Disk => cx
+                .store
+                .durable
+                .await_own_sync(cluster, cx.outbox, id, Completion::Write),
             Durability::Memory => work.round.on_answer(cluster.me()),
         },
         Ok(()) => {}

@@ -174,7 +174,11 @@ fn has_replaced(object: &Object, versions: &[Dot]) -> bool {
 }
 
 fn is_witness(cx: &Context<'_>, address: &Address, (r, counted): (u8, Counted)) -> bool {
-    !cx.store.is_recovering(address.partition) && cx.store.counts_in_read(cx.cluster, address.partition, r, counted)
+    !cx.store.replica.is_recovering(address.partition)
+        && cx
+            .store
+            .confirmation
+            .counts_in_read(cx.cluster, address.partition, r, counted)
 }
 
 fn stored(cx: &mut Context<'_>, address: &Address) -> Result<Object, Failure> {

@@ -176,9 +176,9 @@ impl Requests {
         let plan = plan_write(cx, &write.address, &options, stores)?;
         let mut known = known_of_key(cx, &write.address, &plan)?;
         let Address { bucket, partition, .. } = &write.address;
-        if write.deletes_all && cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
+        if write.deletes_all && cx.store.losses.has_unchecked(cx.cluster, cx.catalog, bucket) {
             let own = origin(cx.cluster, bucket, partition.placement)?;
-            known.cover_lost(&cx.store.had_before_loss(cx.cluster, cx.catalog, bucket, own));
+            known.cover_lost(&cx.store.losses.had_before_loss(cx.cluster, cx.catalog, bucket, own));
         }
         let write = prepare(cx.cluster, cx.store, write, &plan, known)?;
         self.start_write_round(cx, requester, plan, write, &options)
@@ -198,7 +198,10 @@ impl Requests {
         if who.is_owner() {
             store_own(cx, &write)?;
             match options.durability {
-                Durability::Disk => cx.store.await_own_sync(cx.cluster, cx.outbox, id, Completion::Write),
+                Durability::Disk => cx
+                    .store
+                    .durable
+                    .await_own_sync(cx.cluster, cx.outbox, id, Completion::Write),
                 Durability::Memory => cx.store.durable.note_unawaited(),
             }
         }
@@ -367,7 +370,9 @@ fn prepare(
         _ if write.deletes_counter() => delete_counter(cluster, store, &mut write, plan, known)?,
         _ => {
             // The write must also be later than the versions that `known_and_seen` removes below.
-            store.observe(cluster, known.versions().iter().map(|(_, version)| version));
+            store
+                .stamps
+                .observe_versions(cluster, known.versions().iter().map(|(_, version)| version));
             let asked = Replaces {
                 context: write.context.take(),
                 policy: write.options.policy,
@@ -471,7 +476,9 @@ fn delete_counter(
     plan: &WritePlan,
     known: Object,
 ) -> Result<(Delta, CausalContext), Failure> {
-    store.observe(cluster, known.versions().iter().map(|(_, version)| version));
+    store
+        .stamps
+        .observe_versions(cluster, known.versions().iter().map(|(_, version)| version));
     let mut seen = write.context.take().unwrap_or_else(|| known.context().clone());
     let (modified, _) = stamp_write(cluster, store, None);
     let coordinator = as_coordinator(cluster, store, &write.address, plan, modified, None);
@@ -496,7 +503,7 @@ fn delete_counter(
 
 /// The timestamp of a new write, and the time at which it expires.
 pub(super) fn stamp_write(cluster: &Cluster, store: &mut Store, expiry: Option<Expiry>) -> (Timestamp, Option<u64>) {
-    let modified = store.clock.now(cluster.wall_millis());
+    let modified = store.stamps.next(cluster);
     let expires = expiry.map(|expiry| match expiry {
         Expiry::After(ttl) => cluster.end_of(modified, ttl),
         Expiry::At(time) => time,
@@ -533,7 +540,7 @@ fn delta_of_earlier_attempt(
 
 /// Advances the clock past the timestamp of a forwarded write. Fails if the timestamp is too far ahead.
 fn observe_forwarded_stamp(cluster: &Cluster, store: &mut Store, stamp: Timestamp) -> Result<(), Failure> {
-    let observed = store.clock.observe(cluster.wall_millis(), stamp);
+    let observed = store.stamps.observe(cluster, stamp);
     observed.map_err(|error| Failure::NotReady {
         reason: format!("{error}; check the clocks of this node and of the node that forwarded the write"),
     })

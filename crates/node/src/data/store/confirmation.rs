@@ -35,17 +35,29 @@ use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::regions::majority;
-use crate::data::store::damage::Cause;
+use crate::data::store::region_lag::RegionLags;
 use crate::data::store::{Store, records};
+use crate::stored::Replica;
 
 /// Partitions that may lack writes.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmation {
     unconfirmed: BTreeMap<PartitionId, Unconfirmed>,
-    /// What [`Store::note_whole`] has stored last.
+    /// What [`Confirmation::store_if_changed`] has stored last.
     noted_whole: Option<bool>,
     /// Whether `unconfirmed` has changed since then.
     has_changed: bool,
+    /// Partitions for which catching up has to begin again.
+    to_restart: Vec<(PartitionId, Cause)>,
+}
+
+/// Why a partition has to catch up again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The data directory may be an old copy, but its data is consistent.
+    Restart,
+    /// A record is damaged or missing.
+    Damage,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -74,7 +86,8 @@ impl Confirmation {
     }
 
     /// Forgets all other partitions. `shared` is sorted.
-    pub(crate) fn keep_only(&mut self, shared: &[PartitionId]) {
+    pub(super) fn keep_only(&mut self, shared: &[PartitionId]) {
+        debug_assert!(shared.is_sorted(), "the search needs sorted partitions");
         self.has_changed = true;
         self.unconfirmed
             .retain(|partition, _| shared.binary_search(partition).is_ok());
@@ -90,35 +103,32 @@ impl Confirmation {
     pub(crate) fn is_complete(&self) -> bool {
         self.unconfirmed.is_empty()
     }
-}
 
-impl Store {
-    /// `was_whole` is what [`Store::note_whole`] had stored when the node stopped.
-    pub(super) fn unconfirm_after_start(&mut self, cluster: &Cluster, was_whole: bool) {
+    /// `was_whole` is what [`Confirmation::store_if_changed`] had stored when the node stopped.
+    pub(super) fn unconfirm_after_start(&mut self, cluster: &Cluster, replica: &Replica, was_whole: bool) {
         self.unconfirm_all(cluster);
         let is_original = cluster.settings().is_original
             && (was_whole || planted(Mutant::DoubtForgottenByRestart))
             && !cluster.waits_after_restore()
-            && !self.replica.is_any_recovering();
-        for (partition, state) in &mut self.confirmation.unconfirmed {
+            && !replica.is_any_recovering();
+        for (partition, state) in &mut self.unconfirmed {
             // Groups have rules of their own.
             state.is_original = is_original && !partition.placement.is_strong();
         }
-        self.confirmation.has_changed = true;
+        self.has_changed = true;
     }
 
     /// Stores whether this node may lack acknowledged writes, so that a restart does not end the doubt. Call it before each commit: the
     /// record must be in the same batch as its cause.
-    pub(super) fn note_whole(&mut self) {
-        let confirmation = &mut self.confirmation;
-        if !std::mem::take(&mut confirmation.has_changed) {
+    pub(super) fn store_if_changed(&mut self, replica: &mut Replica) {
+        if !std::mem::take(&mut self.has_changed) {
             return;
         }
-        let mut states = confirmation.unconfirmed.iter();
+        let mut states = self.unconfirmed.iter();
         let is_whole =
             states.all(|(partition, state)| state.counts || state.is_original || partition.placement.is_strong());
-        if confirmation.noted_whole.replace(is_whole) != Some(is_whole) {
-            records::put_whole(&mut self.replica, is_whole);
+        if self.noted_whole.replace(is_whole) != Some(is_whole) {
+            records::put_whole(replica, is_whole);
         }
     }
 
@@ -131,13 +141,13 @@ impl Store {
 
     /// Marks a partition as unconfirmed. This node must catch up with all other owners again. Answers to earlier requests do not
     /// count, because they contain only what was missing at the time of the request. Does nothing if there is no other owner.
-    pub(super) fn unconfirm(&mut self, cluster: &Cluster, partition: PartitionId) {
+    pub(crate) fn unconfirm(&mut self, cluster: &Cluster, partition: PartitionId) {
         self.must_catch_up(cluster, partition, Unconfirmed::default());
     }
 
-    /// As [`Store::unconfirm`], but the partition still counts in reads. Other nodes have writes that this one must get before they delete them.
+    /// As [`Confirmation::unconfirm`], but the partition still counts in reads. Other nodes have writes that this one must get before they delete them.
     pub(super) fn take_back(&mut self, cluster: &Cluster, partition: PartitionId) {
-        let before = self.confirmation.unconfirmed.get(&partition);
+        let before = self.unconfirmed.get(&partition);
         let state = Unconfirmed {
             counts: before.is_none_or(|state| state.counts),
             is_original: before.is_some_and(|state| state.is_original),
@@ -150,9 +160,19 @@ impl Store {
         if cluster.other_owners(partition).is_empty() {
             return;
         }
-        self.confirmation.has_changed = true;
-        self.confirmation.unconfirmed.insert(partition, state);
-        self.recovery.begun.push((partition, Cause::Restart));
+        self.has_changed = true;
+        self.unconfirmed.insert(partition, state);
+        self.restart_catch_up(partition, Cause::Restart);
+    }
+
+    /// Answers to the requests that catching up has sent for this partition no longer count.
+    pub(super) fn restart_catch_up(&mut self, partition: PartitionId, cause: Cause) {
+        self.to_restart.push((partition, cause));
+    }
+
+    /// The partitions for which catching up has to begin again. Each is returned once.
+    pub(crate) fn take_restarts(&mut self) -> Vec<(PartitionId, Cause)> {
+        std::mem::take(&mut self.to_restart)
     }
 
     /// Records that this node has caught up with `peer`: it has everything that the peer had at some moment after the partition
@@ -160,32 +180,37 @@ impl Store {
     ///
     /// While the peer does not know this node's epoch, it may still acknowledge writes that this node will not get. So it does not
     /// count yet. This function is called again in the next round.
-    pub(crate) fn record_caught_up(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
-        self.narrow_gap(cluster, peer, partition);
-        self.narrow_doubt(cluster, peer, partition);
+    fn record_caught_up(
+        &mut self,
+        cluster: &Cluster,
+        replica: &mut Replica,
+        regions: &RegionLags,
+        peer: NodeId,
+        partition: PartitionId,
+    ) {
         let knows_epoch = |known: Advertised| known.epoch >= cluster.epoch();
-        if self.confirmation.is_confirmed(partition)
-            || !cluster.membership().advertised_by(peer).is_some_and(knows_epoch)
-        {
+        if self.is_confirmed(partition) || !cluster.membership().advertised_by(peer).is_some_and(knows_epoch) {
             return;
         }
+        debug_assert_ne!(peer, cluster.me(), "a node catches up only with others");
         let others = cluster.other_owners(partition);
         if !others.contains(&peer) {
             return;
         }
-        let is_intact_neighbour = cluster.is_regional(partition.placement) && self.is_intact_neighbour(cluster, peer);
-        let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) else {
+        let is_intact_neighbour =
+            cluster.is_regional(partition.placement) && regions.is_intact_neighbour(cluster, peer);
+        let Some(state) = self.unconfirmed.get_mut(&partition) else {
             return;
         };
-        self.confirmation.has_changed = true;
+        self.has_changed = true;
         state.caught.insert(peer);
         state.has_intact_neighbour |= is_intact_neighbour;
         let has_intact_neighbour = state.has_intact_neighbour;
         let has_all = others.iter().all(|owner| state.caught.contains(owner));
         let is_too_early = planted(Mutant::GainedAfterOne) && !cluster.owns(partition);
         if has_all || planted(Mutant::TrustedAfterOne) || is_too_early {
-            self.confirmation.unconfirmed.remove(&partition);
-            self.replica.finish_recovery(partition);
+            self.unconfirmed.remove(&partition);
+            replica.finish_recovery(partition);
         } else if cluster.gains(partition) && self.has_caught_up_without_absent(cluster, partition) {
             // It has all that the owners had whose place it takes, so it counts as they would. It stays unconfirmed until it has caught up with the
             // absent ones too.
@@ -193,22 +218,22 @@ impl Store {
                 .topology()
                 .map(|topology| topology.leaving_owners(partition))
                 .unwrap_or_default();
-            if let Some(state) = self.confirmation.unconfirmed.get_mut(&partition) {
+            if let Some(state) = self.unconfirmed.get_mut(&partition) {
                 state.counts |= !leaving.is_empty() && leaving.iter().all(|owner| state.caught.contains(owner));
             }
-            self.replica.finish_recovery(partition);
+            replica.finish_recovery(partition);
         } else if has_intact_neighbour
-            && self.replica.is_recovering(partition)
+            && replica.is_recovering(partition)
             && self.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region)
         {
             // It has all that its region has. For reads that count all owners, it stays unconfirmed.
-            self.replica.finish_recovery(partition);
+            replica.finish_recovery(partition);
         }
     }
 
     /// Whether this node has caught up with all other owners of a partition, except for absent ones. See [`Cluster::note_absent`].
     pub(super) fn has_caught_up_without_absent(&self, cluster: &Cluster, partition: PartitionId) -> bool {
-        let Some(state) = self.confirmation.unconfirmed.get(&partition) else {
+        let Some(state) = self.unconfirmed.get(&partition) else {
             return true;
         };
         let others = cluster.other_owners(partition).into_iter();
@@ -223,14 +248,14 @@ impl Store {
 
     /// Whether this node has every write of a partition that it has ever acknowledged.
     pub(crate) fn has_all_acknowledged(&self, cluster: &Cluster, partition: PartitionId) -> bool {
-        let state = self.confirmation.unconfirmed.get(&partition);
+        let state = self.unconfirmed.get(&partition);
         state.is_none_or(|state| state.counts) || self.is_trusted(cluster, partition)
     }
 
     /// Whether this node counts because its directory is the original. While all owners can be reached, reads do not need it, so it first catches
     /// up with one. That brings back most of what it had acknowledged only from memory.
     fn is_trusted(&self, cluster: &Cluster, partition: PartitionId) -> bool {
-        let state = self.confirmation.unconfirmed.get(&partition);
+        let state = self.unconfirmed.get(&partition);
         state.is_some_and(|state| {
             state.is_original && (!state.caught.is_empty() || !reaches_all_owners(cluster, partition))
         }) && cluster.is_epoch_confirmed()
@@ -239,7 +264,7 @@ impl Store {
     /// The number of partitions that have yet to catch up. While an owner is away, trusted partitions and groups are left out: they serve without it.
     pub(crate) fn count_unconfirmed(&self, cluster: &Cluster) -> usize {
         let counts = |partition: PartitionId| partition.placement.is_strong() || self.is_trusted(cluster, partition);
-        let partitions = self.confirmation.unconfirmed.keys();
+        let partitions = self.unconfirmed.keys();
         partitions
             .filter(|partition| !counts(**partition) || reaches_all_owners(cluster, **partition))
             .count()
@@ -256,7 +281,7 @@ impl Store {
         if !cluster.is_epoch_confirmed() && !planted(Mutant::SilenceConfirms) {
             return false;
         }
-        let (Some(state), Some(topology)) = (self.confirmation.unconfirmed.get(&partition), cluster.topology()) else {
+        let (Some(state), Some(topology)) = (self.unconfirmed.get(&partition), cluster.topology()) else {
             return true;
         };
         if counted != Counted::All && cluster.is_regional(partition.placement) {
@@ -273,7 +298,13 @@ impl Store {
     /// Whether this node may coordinate writes to a partition. It must have caught up with another owner to know what a write
     /// replaces. Exception: it coordinates sloppy writes if no other owner can be reached, or as long as its epoch is unconfirmed. An owner in
     /// another region is enough for them if none in this region can be reached.
-    pub(crate) fn may_coordinate(&self, cluster: &Cluster, partition: PartitionId, mode: Mode) -> bool {
+    pub(crate) fn may_coordinate(
+        &self,
+        cluster: &Cluster,
+        replica: &Replica,
+        partition: PartitionId,
+        mode: Mode,
+    ) -> bool {
         let knows_enough = || self.has_caught_up_with(cluster, partition, 1, Counted::Region);
         let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| cluster.is_reachable(*owner));
         let neighbours = || {
@@ -286,12 +317,12 @@ impl Store {
                 || reaches_none(cluster.other_owners(partition))
                 || (self.has_caught_up_with(cluster, partition, 1, Counted::All) && reaches_none(neighbours()))
         };
-        !self.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
+        !replica.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
     }
 
     /// The number of its partitions that this node does not serve yet, because it has restarted or the ring has changed. It refuses even sloppy
     /// writes for them, or it reaches all their owners and does not count in reads yet.
-    pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
+    pub(super) fn count_not_serving(&self, cluster: &Cluster, replica: &Replica) -> usize {
         let does_not_count_yet = |partition: PartitionId| {
             let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
             !partition.placement.is_strong()
@@ -301,13 +332,19 @@ impl Store {
         };
         let refuses = |partition| {
             cluster.owns(partition)
-                && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || does_not_count_yet(partition))
+                && (!self.may_coordinate(cluster, replica, partition, Mode::Sloppy) || does_not_count_yet(partition))
         };
+        self.unconfirmed.keys().filter(|&&partition| refuses(partition)).count()
+    }
+}
+
+impl Store {
+    /// This node has everything that `peer` had of a partition a moment ago.
+    pub(crate) fn record_caught_up(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
+        self.gaps.narrow(cluster, peer, partition);
+        self.doubt.narrow(cluster, peer, partition);
         self.confirmation
-            .unconfirmed
-            .keys()
-            .filter(|&&partition| refuses(partition))
-            .count()
+            .record_caught_up(cluster, &mut self.replica, &self.region_lags, peer, partition);
     }
 
     /// Whether this node's clock of a partition provably covers every write that the node ever acknowledged there.

@@ -13,16 +13,15 @@ use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::data::store::confirmation::Cause;
 use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
 use crate::io::Severity;
 use crate::outbox::Outbox;
 
-/// Partitions that must catch up again, and those that have lost records.
+/// What this node has lost since it started.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    /// Partitions for which catching up has to begin again. `CatchUp::restart_recoveries` takes them.
-    pub(crate) begun: Vec<(PartitionId, Cause)>,
     /// Whether all partitions have had to recover since this node started.
     has_begun_for_all: bool,
     /// Partitions that have lost a record since this node started, each with this node's last counter at that time.
@@ -43,18 +42,14 @@ impl Recovery {
     }
 
     /// Forgets which counters the damage concerned. A new incarnation starts to count from 1.
-    pub(crate) fn begin_incarnation(&mut self) {
+    pub(super) fn begin_incarnation(&mut self) {
         self.damaged.clear();
     }
-}
 
-/// Why a partition has to catch up again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
-    /// The data directory may be an old copy, but its data is consistent.
-    Restart,
-    /// A record is damaged or missing.
-    Damage,
+    /// Whether all partitions have had to recover since this node started.
+    pub(crate) fn has_recovered_all(&self) -> bool {
+        self.has_begun_for_all
+    }
 }
 
 impl Store {
@@ -72,7 +67,7 @@ impl Store {
              caught up with all other owners. That happens automatically."
         );
         outbox.warn_once("damaged", text);
-        self.note_loss(Loss::Certain);
+        self.losses_mut().note(Loss::Certain);
         self.doubt_data(cluster);
         self.recover(cluster, outbox, partition);
         Failure::Damaged {
@@ -135,7 +130,7 @@ impl Store {
     /// Begins to recover a partition that has lost data.
     pub(super) fn recover(&mut self, cluster: &Cluster, outbox: &mut Outbox, partition: PartitionId) {
         self.replica.abandon_stream(partition);
-        self.unconfirm(cluster, partition);
+        self.confirmation.unconfirm(cluster, partition);
         let last = self.replica.last_counter(partition, cluster.actor());
         self.recovery.damaged.insert(partition, last);
         if let Err(error) = self.replica.recover(partition) {
@@ -144,19 +139,23 @@ impl Store {
                 return;
             }
         }
+        debug_assert!(
+            self.replica.is_recovering(partition),
+            "a damaged partition must not serve"
+        );
         outbox.counters.recoveries += 1;
-        self.recovery.begun.push((partition, Cause::Damage));
+        self.confirmation.restart_catch_up(partition, Cause::Damage);
     }
 
     /// Begins to recover all partitions, because the data directory may be an old copy. The data in it stays.
     pub(crate) fn recover_all(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
-        self.unconfirm_all(cluster);
+        self.confirmation.unconfirm_all(cluster);
         self.replica.recover_all();
         self.replica.mark_hints_outdated();
         self.recovery.has_begun_for_all = true;
-        self.note_loss(Loss::Certain);
+        self.losses_mut().note(Loss::Certain);
         self.doubt_data(cluster);
-        self.history_from = cluster.incarnation();
+        self.witness.begin_history(cluster.incarnation());
         records::put_history_from(&mut self.replica, cluster.incarnation());
         outbox.counters.recoveries += 1;
         self.end_lone_recoveries(cluster);
@@ -210,10 +209,5 @@ impl Store {
         );
         outbox.log(Severity::Error, text);
         self.failed = Some(reason);
-    }
-
-    /// Whether all partitions have had to recover since this node started.
-    pub(crate) fn has_recovered_all(&self) -> bool {
-        self.recovery.has_begun_for_all
     }
 }

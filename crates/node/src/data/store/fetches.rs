@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_storage::{Fetch, Fetched};
+use annulus_storage::Fetch;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -25,7 +25,7 @@ const BUSY_FETCHES: usize = 64;
 const BUSY_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Fetches {
+pub(crate) struct Fetches {
     last_ticket: u64,
     last_ended: Option<Instant>,
     clients: Running,
@@ -61,12 +61,10 @@ impl Fetches {
             Priority::Background => &self.background,
         }
     }
-}
 
-impl Store {
     /// Whether the disk can take more fetches.
-    pub(crate) fn may_fetch(&self, now: Instant, priority: Priority) -> bool {
-        let Running { tickets, left } = self.fetches.of(priority);
+    pub(crate) fn has_room(&self, now: Instant, priority: Priority) -> bool {
+        let Running { tickets, left } = self.of(priority);
         let is_behind = || {
             tickets
                 .values()
@@ -77,7 +75,7 @@ impl Store {
     }
 
     /// `None` if there is nothing to fetch.
-    pub(crate) fn fetch(
+    pub(crate) fn begin(
         &mut self,
         outbox: &mut Outbox,
         now: Instant,
@@ -87,11 +85,11 @@ impl Store {
         if fetches.is_empty() {
             return None;
         }
-        self.fetches.last_ticket += 1;
-        let ticket = Ticket(self.fetches.last_ticket);
+        self.last_ticket += 1;
+        let ticket = Ticket(self.last_ticket);
         let running = match priority {
-            Priority::Client => &mut self.fetches.clients,
-            Priority::Background => &mut self.fetches.background,
+            Priority::Client => &mut self.clients,
+            Priority::Background => &mut self.background,
         };
         let progress = Progress {
             began: now,
@@ -110,11 +108,14 @@ impl Store {
     }
 
     /// Returns whether this was the last fetch of its ticket.
-    pub(crate) fn on_fetched(&mut self, now: Instant, ticket: Ticket, fetched: Fetched) -> bool {
-        self.replica.keep(fetched);
-        self.fetches.last_ended = Some(now);
-        for running in [&mut self.fetches.clients, &mut self.fetches.background] {
+    pub(crate) fn on_fetched(&mut self, now: Instant, ticket: Ticket) -> bool {
+        self.last_ended = Some(now);
+        for running in [&mut self.clients, &mut self.background] {
             if let Some(Progress { advanced, left, .. }) = running.tickets.get_mut(&ticket) {
+                debug_assert!(
+                    (1..=running.left).contains(left),
+                    "the total includes the fetches of each ticket"
+                );
                 *advanced = now;
                 *left -= 1;
                 running.left -= 1;
@@ -125,8 +126,8 @@ impl Store {
     }
 
     /// Whether it is still worth waiting for this ticket.
-    pub(crate) fn is_fetching(&self, ticket: Ticket, now: Instant) -> bool {
-        [&self.fetches.clients, &self.fetches.background]
+    pub(crate) fn is_running(&self, ticket: Ticket, now: Instant) -> bool {
+        [&self.clients, &self.background]
             .into_iter()
             .any(|Running { tickets, .. }| {
                 // Its fetches may still wait behind those of the oldest ticket.
@@ -167,8 +168,12 @@ impl Readahead {
         needed: impl Fn(&Store, Stage) -> Vec<Fetch>,
     ) -> bool {
         let now = cluster.now();
-        let has_room = store.may_fetch(now, Priority::Background);
-        if (self.is_turned_away && !has_room) || self.last.is_some_and(|(_, ticket)| store.is_fetching(ticket, now)) {
+        let has_room = store.fetches.has_room(now, Priority::Background);
+        if (self.is_turned_away && !has_room)
+            || self
+                .last
+                .is_some_and(|(_, ticket)| store.fetches.is_running(ticket, now))
+        {
             return false;
         }
         let last = self.last.map(|(stage, _)| stage);
@@ -181,7 +186,7 @@ impl Readahead {
             if self.is_turned_away {
                 return false;
             }
-            if let Some(ticket) = store.fetch(outbox, now, Priority::Background, fetches) {
+            if let Some(ticket) = store.fetches.begin(outbox, now, Priority::Background, fetches) {
                 self.last = Some((stage, ticket));
                 return false;
             }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use annulus_causality::CausalContext;
 use annulus_protocol::{Refusal, WriteIdentity};
-use annulus_ring::{NodeId, PartitionId};
+use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
-use crate::data::store::Store;
 use crate::outbox::Outbox;
 
 /// For each node, the first incarnation that is not frozen. Writes of frozen incarnations reach an owner only by
@@ -31,9 +30,7 @@ impl Frozen {
         }
         frozen
     }
-}
 
-impl Store {
     /// Accepts no more writes of these incarnations. Returns `false` and does nothing if they are not known to be finished.
     pub(crate) fn freeze(&mut self, cluster: &Cluster, outbox: &mut Outbox, node: NodeId, below: u64) -> bool {
         if below > cluster.latest_incarnation(node) {
@@ -44,20 +41,20 @@ impl Store {
             outbox.warn_once("closing", text);
             return false;
         }
-        let frozen = self.frozen.0.entry(node).or_default();
+        let frozen = self.0.entry(node).or_default();
         *frozen = below.max(*frozen);
         true
     }
 
-    /// Refuses writes of frozen incarnations. A read repair is accepted if this node already knows those dots.
-    pub(crate) fn check_not_frozen(
+    /// Refuses writes of frozen incarnations. A read repair is accepted if the partition's `clock` already has those dots.
+    pub(crate) fn check_write(
         &self,
-        partition: PartitionId,
+        clock: &CausalContext,
         dots: &CausalContext,
         is_repair: bool,
     ) -> Result<(), Refusal> {
-        let frozen = self.frozen.among(dots);
-        let is_known = || is_repair && frozen.is_subset(self.replica.clock(partition));
+        let frozen = self.among(dots);
+        let is_known = || is_repair && frozen.is_subset(clock);
         if frozen.is_empty() || is_known() {
             Ok(())
         } else {
@@ -66,7 +63,7 @@ impl Store {
     }
 
     /// Whether the dot of a forwarded write belongs to a frozen incarnation.
-    pub(crate) fn has_frozen_dot(&self, identity: &WriteIdentity) -> bool {
-        !self.frozen.among(&CausalContext::from_iter([identity.dot])).is_empty()
+    pub(crate) fn has_dot_of(&self, identity: &WriteIdentity) -> bool {
+        !self.among(&CausalContext::from_iter([identity.dot])).is_empty()
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus_coordinator::{Consumer, FeedPosition, LogEnd, Place};
-use annulus_membership::{MemberRecord, Witnessed};
+use annulus_membership::MemberRecord;
 use annulus_protocol::ConsumerRecord;
 use annulus_ring::Bucket;
 use annulus_storage::LogPosition;
@@ -12,20 +12,12 @@ use crate::catalog::Catalog;
 use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
 use crate::data::store::Store;
+use crate::data::store::witness::Witness;
 
 /// See [`Store::review_consumers`].
 const CONSUMERS_PER_SECOND: usize = 100;
 
 impl Store {
-    /// Whether the log of this data directory has ever reached this place. [`annulus_storage::Replica::changes`] checks whether the log still
-    /// has what follows.
-    pub(crate) fn knows_place(&self, cluster: &Cluster, place: Place) -> bool {
-        let ended = self.witness.last_batches().get(&place.incarnation);
-        place.incarnation >= self.history_from
-            && (place.incarnation == cluster.incarnation()
-                || ended.is_some_and(|last| place.batch <= last.saturating_add(1)))
-    }
-
     /// Whether a reader at this position has seen more of this node's log than its disk has, and no peer has noticed that.
     ///
     /// Then the whole cluster was restored from a backup. Its clocks will soon claim the lost writes, which would delete them wherever they are.
@@ -34,33 +26,7 @@ impl Store {
         places
             .into_iter()
             .flatten()
-            .any(|place| self.is_ahead_of_log(cluster, *place))
-    }
-
-    /// See [`Store::is_position_ahead_of_log`].
-    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: Place) -> bool {
-        let seen = Witnessed {
-            incarnation: place.incarnation,
-            batch: place.batch.saturating_sub(1),
-        };
-        // A place from before that belongs to another directory, or peers have told this one that it is outdated.
-        let first = self.witness.last_batches().keys().next();
-        first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
-            && self.witness.contradicts(cluster.incarnation(), seen)
-    }
-
-    /// Whether some node that has named a place in this token is sure to have had the same disk since. Then the cluster was not restored.
-    pub(crate) fn knows_token(&self, cluster: &Cluster, bucket: &Bucket, token: &str) -> bool {
-        let Ok(position) = cluster.open_feed_token(bucket, token) else {
-            return false;
-        };
-        position.sources.iter().chain(&position.covered).any(|(node, place)| {
-            if *node == cluster.me() {
-                return self.knows_place(cluster, *place);
-            }
-            let has_run_since = |record: &MemberRecord| record.incarnation == place.incarnation;
-            cluster.is_reachable(*node) && cluster.membership().record(*node).is_some_and(has_run_since)
-        })
+            .any(|place| self.witness.is_ahead_of_log(cluster, *place))
     }
 
     /// Lets consumers expire. Call this once a second. It opens the token of each one, so it does that less often if there are many.
@@ -68,7 +34,7 @@ impl Store {
         let seconds = 1 + (catalog.consumers().live() / CONSUMERS_PER_SECOND) as u64;
         if (cluster.wall_millis() / 1000).is_multiple_of(seconds) {
             self.retain_history(cluster, catalog);
-            self.note_checked_loss(cluster, catalog);
+            self.losses.note_checked(cluster, catalog);
         }
     }
 
@@ -82,7 +48,7 @@ impl Store {
             Duration::from_millis(age) < lifetime
         };
         let needed = catalog.consumers().iter().filter(is_live);
-        let places = needed.filter_map(|record| self.place_of(cluster, record.consumer.as_ref()?));
+        let places = needed.filter_map(|record| place_of(&self.witness, cluster, record.consumer.as_ref()?));
         let first = places.map(|place| place.batch).min();
         self.replica
             .retain_history(first, cluster.settings().consumer_history_bytes);
@@ -105,7 +71,7 @@ impl Store {
     /// could never learn of that delete afterwards.
     pub(crate) fn unread_by_part(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
         let has_read = |consumer| {
-            let batch = self.batch_read_by(cluster, consumer);
+            let batch = batch_read_by(&self.witness, cluster, consumer);
             let changed = batch.and_then(|batch| self.replica.buckets_changed_after(batch.saturating_sub(1)));
             changed.is_some_and(|changed| !changed.contains(bucket))
         };
@@ -113,30 +79,6 @@ impl Store {
             && catalog
                 .followers(bucket)
                 .any(|(name, consumer)| is_part_consumer(name) && !has_read(consumer))
-    }
-
-    /// Where a consumer could continue in this node's log.
-    pub(crate) fn place_of(&self, cluster: &Cluster, consumer: &Consumer) -> Option<Place> {
-        let position = cluster
-            .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
-            .ok()?;
-        let places = [position.sources.get(&cluster.me()), position.covered.get(&cluster.me())];
-        let known = places
-            .into_iter()
-            .flatten()
-            .filter(|place| self.knows_place(cluster, **place));
-        known.min().copied()
-    }
-
-    /// The consumer has read everything that this node's log names before this batch. `None` if that is not known.
-    pub(crate) fn batch_read_by(&self, cluster: &Cluster, consumer: &Consumer) -> Option<u64> {
-        let position = cluster
-            .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
-            .ok()?;
-        let place = self
-            .place_of(cluster, consumer)
-            .filter(|_| position.snapshot.is_none())?;
-        Some(place.batch)
     }
 }
 
@@ -146,4 +88,40 @@ pub(crate) fn position_of(place: Place) -> LogPosition {
         batch: place.batch,
         entry: place.entry,
     }
+}
+
+/// Whether some node that has named a place in this token is sure to have had the same disk since. Then the cluster was not restored.
+pub(crate) fn knows_token(witness: &Witness, cluster: &Cluster, bucket: &Bucket, token: &str) -> bool {
+    let Ok(position) = cluster.open_feed_token(bucket, token) else {
+        return false;
+    };
+    position.sources.iter().chain(&position.covered).any(|(node, place)| {
+        if *node == cluster.me() {
+            return witness.knows_place(cluster, *place);
+        }
+        let has_run_since = |record: &MemberRecord| record.incarnation == place.incarnation;
+        cluster.is_reachable(*node) && cluster.membership().record(*node).is_some_and(has_run_since)
+    })
+}
+
+/// Where a consumer could continue in this node's log.
+pub(crate) fn place_of(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<Place> {
+    let position = cluster
+        .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
+        .ok()?;
+    let places = [position.sources.get(&cluster.me()), position.covered.get(&cluster.me())];
+    let known = places
+        .into_iter()
+        .flatten()
+        .filter(|place| witness.knows_place(cluster, **place));
+    known.min().copied()
+}
+
+/// The consumer has read everything that this node's log names before this batch. `None` if that is not known.
+pub(crate) fn batch_read_by(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<u64> {
+    let position = cluster
+        .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
+        .ok()?;
+    let place = place_of(witness, cluster, consumer).filter(|_| position.snapshot.is_none())?;
+    Some(place.batch)
 }

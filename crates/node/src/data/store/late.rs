@@ -4,31 +4,30 @@ use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
-use crate::data::store::Store;
 
 /// Why an owner is asked later than others: it is late, or its disk is full.
 pub(crate) type Penalty = (bool, bool);
 
-impl Store {
+#[derive(Debug, Default)]
+pub(crate) struct LatePeers(Vec<NodeId>);
+
+impl LatePeers {
     /// Owners that are late are asked last, and before them those with full disks, which may lack the latest values.
     pub(crate) fn penalty(&self, cluster: &Cluster, owner: NodeId) -> Penalty {
-        (
-            self.late.contains(&owner),
-            !cluster.has_disk_space(owner, Stores::Values),
-        )
+        (self.0.contains(&owner), !cluster.has_disk_space(owner, Stores::Values))
     }
 
     /// These peers have not answered in time. Until one of them is heard again, it does not delay other requests.
-    pub(crate) fn note_late(&mut self, cluster: &Cluster, peers: impl Iterator<Item = NodeId>) {
+    pub(crate) fn add(&mut self, cluster: &Cluster, peers: impl Iterator<Item = NodeId>) {
         for peer in peers.filter(|peer| *peer != cluster.me()) {
-            if !self.late.contains(&peer) {
-                self.late.push(peer);
+            if !self.0.contains(&peer) {
+                self.0.push(peer);
             }
         }
     }
 
     /// A peer has sent something.
     pub(crate) fn note_heard(&mut self, peer: NodeId) {
-        self.late.retain(|late| *late != peer);
+        self.0.retain(|late| *late != peer);
     }
 }

@@ -33,7 +33,7 @@ impl Store {
         buckets: &BTreeSet<Bucket>,
     ) -> Option<u64> {
         let partitions = self.replica.layout().partitions().ids(placement);
-        let whole = partitions.filter(|partition| cluster.owns(*partition) && !self.is_recovering(*partition));
+        let whole = partitions.filter(|partition| cluster.owns(*partition) && !self.replica.is_recovering(*partition));
         self.replica.bytes_in_partition(whole, buckets, SAMPLE_BYTES).ok()?
     }
 
@@ -100,17 +100,17 @@ impl Store {
                 }
             } else if writes_begin && !cluster.owns(partition) && !planted(Mutant::GainedTrusted) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
-                self.unconfirm(cluster, partition);
+                self.confirmation.unconfirm(cluster, partition);
             } else if has_new_sources {
-                self.unconfirm(cluster, partition);
+                self.confirmation.unconfirm(cluster, partition);
             } else if takes_back && cluster.owns(partition) {
-                self.take_back(cluster, partition);
-            } else if self.is_recovering(partition) && self.confirmation.is_confirmed(partition) {
+                self.confirmation.take_back(cluster, partition);
+            } else if self.replica.is_recovering(partition) && self.confirmation.is_confirmed(partition) {
                 // There was no other owner to catch up with before. Now there may be one.
-                self.unconfirm(cluster, partition);
+                self.confirmation.unconfirm(cluster, partition);
             } else if taken_over.binary_search(&partition).is_ok() || inherits(partition) {
                 // Owners that leave may have acknowledged writes without this one until they knew this epoch.
-                self.take_back(cluster, partition);
+                self.confirmation.take_back(cluster, partition);
             }
         }
     }
@@ -130,15 +130,19 @@ impl Store {
             return 0;
         };
         if topology.gives_back() {
-            return self.not_given_back(cluster, topology) + self.unchecked_copies.count();
+            return self.doubt.not_given_back(cluster, topology, &self.replica, &self.heard)
+                + self.unchecked_copies.count();
         }
         let is_open = |partition| {
-            let is_open = self.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
-            cluster.holds(partition) && is_open && !self.has_caught_up_without_absent(cluster, partition)
+            let is_open = self.replica.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
+            cluster.holds(partition) && is_open && !self.confirmation.has_caught_up_without_absent(cluster, partition)
         };
-        let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.unmoved_groups(cluster);
+        let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.frontiers.unmoved(cluster);
         unfinished += self.replica.unprepared_partitions() as u64;
-        unfinished += self.left_by_stragglers(cluster, topology) + self.unchecked_copies.count();
+        unfinished += self
+            .stragglers
+            .unfinished(cluster, topology, &self.replica, &self.heard)
+            + self.unchecked_copies.count();
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)

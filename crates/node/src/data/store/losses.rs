@@ -14,20 +14,22 @@ use annulus_ring::{Bucket, NodeId, Topology};
 
 use crate::catalog::{Catalog, last_version_at, wall_ms_of};
 use crate::cluster::Cluster;
+use crate::data::store::stamps::Stamps;
 use crate::data::store::{Store, records};
+use crate::stored::Replica;
 
 /// What this node knows of the cluster's losses. Nodes gossip it, and keep the greatest numbers.
 #[derive(Debug, Default)]
 pub(crate) struct KnownLosses {
-    pub(crate) of_cluster: Losses,
+    of_cluster: Losses,
     /// A loss that this node has noticed, and that has no number yet.
-    pub(crate) pending: Option<Loss>,
+    pending: Option<Loss>,
     /// The last loss that each peer has named. It is not stored.
-    pub(super) of_peers: BTreeMap<NodeId, u64>,
+    of_peers: BTreeMap<NodeId, u64>,
     /// The last loss that all followers have checked, and how many names of consumers were known then. It is not stored.
-    pub(super) checked: (u64, usize),
+    checked: (u64, usize),
     /// Whether the cluster has ever had a follower. It is not stored.
-    pub(super) is_followed: bool,
+    is_followed: bool,
 }
 
 /// How sure a node is that data is lost.
@@ -39,110 +41,39 @@ pub(crate) enum Loss {
     Certain,
 }
 
-impl Store {
-    pub(crate) fn note_loss(&mut self, loss: Loss) {
-        if self.losses.pending < Some(loss) && !planted(Mutant::LossNotAnnounced) {
-            self.losses.pending = Some(loss);
-            self.replica.clear_shelf();
-            records::put_losses(&mut self.replica, &self.losses);
+impl KnownLosses {
+    pub(super) fn new(of_cluster: Losses, pending: Option<Loss>) -> KnownLosses {
+        KnownLosses {
+            of_cluster,
+            pending,
+            ..KnownLosses::default()
         }
     }
 
-    /// Notes a loss if the ring has gone on without a member that did not hand over its data.
-    pub(crate) fn note_lost_members(&mut self, cluster: &Cluster, before: &Topology) {
-        let Some(topology) = cluster.topology() else { return };
-        let is_lost = |node| topology.is_lost(node) || (topology.member(node).is_none() && before.will_remain(node));
-        let mut members = before.members().into_iter();
-        if members.any(|node| is_lost(node) && !before.is_lost(node)) {
-            self.note_loss(Loss::Certain);
-        }
+    /// Whether this node has noticed a loss that has no number yet.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
-    /// A new node starts with an empty disk, too. Call this as soon as the epoch is confirmed, because the node may be added a moment later.
-    pub(crate) fn forget_loss_outside_ring(&mut self, cluster: &Cluster) {
-        let is_outside = cluster
-            .topology()
-            .is_none_or(|topology| topology.member(cluster.me()).is_none());
-        if self.losses.pending.take_if(|_| is_outside).is_some() {
-            records::put_losses(&mut self.replica, &self.losses);
-        }
+    /// Whether the cluster has ever certainly lost data.
+    pub(super) fn has_certain(&self) -> bool {
+        self.pending == Some(Loss::Certain) || self.of_cluster.certain > 0
     }
 
-    /// Gives a pending loss its number. That waits until peers have been heard, because this node may have lost the earlier numbers too.
-    pub(crate) fn announce_loss(&mut self, cluster: &Cluster) {
-        if !cluster.is_epoch_confirmed() {
-            return;
-        }
-        self.forget_loss_outside_ring(cluster);
-        let Some(loss) = self.losses.pending.take() else { return };
-        // Deletes tell losses apart by their milliseconds.
-        let number = self.version_after(cluster, last_version_at(wall_ms_of(self.losses.of_cluster.last)));
-        let mut losses = self.losses.of_cluster;
-        losses.last = number;
-        if loss == Loss::Certain {
-            losses.certain = number;
-        }
-        self.set_losses(losses);
-    }
-
-    fn set_losses(&mut self, losses: Losses) {
-        // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
-        self.replica.clear_shelf();
-        self.losses.of_cluster = losses;
-        records::put_losses(&mut self.replica, &self.losses);
-    }
-
-    pub(crate) fn hear_losses(&mut self, cluster: &Cluster, from: NodeId, theirs: Losses) {
-        self.losses.of_peers.insert(from, theirs.last);
-        self.join_losses(cluster, theirs);
-    }
-
-    fn join_losses(&mut self, cluster: &Cluster, theirs: Losses) {
-        let ours = self.losses.of_cluster;
-        let both = Losses {
-            last: ours.last.max(theirs.last),
-            certain: ours.certain.max(theirs.certain),
-            hidden: ours.hidden.max(theirs.hidden),
-        };
-        if both != ours {
-            // No later write may seem to be from before the loss.
-            let millis = wall_ms_of(both.last);
-            self.observe_stamp(cluster, Timestamp { millis, logical: 0 });
-            self.set_losses(both);
-        }
-    }
-
-    /// Lets a ballot close incarnations, or a group its reigns, unless a follower still needs to see the last loss. Returns whether it may.
-    pub(crate) fn try_allow_closing(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
-        let losses = self.losses.of_cluster;
-        if has_any_yet_to_check(cluster, catalog, losses) || self.losses.pending.is_some() {
-            return false;
-        }
-        let mut consumers = catalog.consumers().iter();
-        // A start may have been a restore. That matters only to a link that has not checked it.
-        let hidden = if consumers.any(|record| is_given_up(cluster, record, losses)) {
-            losses.last
-        } else {
-            losses.certain
-        };
-        self.join_losses(cluster, Losses { hidden, ..losses });
-        true
-    }
-
-    /// Call this regularly. It spares deletes the search of [`Store::has_unchecked_loss`].
-    pub(super) fn note_checked_loss(&mut self, cluster: &Cluster, catalog: &Catalog) {
-        let losses = self.losses.of_cluster;
+    /// Call this regularly. It spares deletes the search of [`KnownLosses::has_unchecked`].
+    pub(super) fn note_checked(&mut self, cluster: &Cluster, catalog: &Catalog) {
+        let losses = self.of_cluster;
         let present = (losses.last, catalog.consumers().names());
-        if self.losses.checked != present && !has_any_yet_to_check(cluster, catalog, losses) {
-            self.losses.checked = present;
+        if self.checked != present && !has_any_yet_to_check(cluster, catalog, losses) {
+            self.checked = present;
         }
     }
 
     /// Whether a follower or a source of the bucket may still have writes that are lost here.
-    pub(crate) fn has_unchecked_loss(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
-        let (losses, links) = (self.losses.of_cluster, catalog.links());
-        let is_pending = self.losses.pending.is_some();
-        let may_lack_check = is_pending || self.losses.checked != (losses.last, catalog.consumers().names());
+    pub(crate) fn has_unchecked(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
+        let (losses, links) = (self.of_cluster, catalog.links());
+        let is_pending = self.pending.is_some();
+        let may_lack_check = is_pending || self.checked != (losses.last, catalog.consumers().names());
         let follower_has_more = may_lack_check
             && (catalog.follower_records(bucket)).any(|record| is_pending || has_yet_to_check(cluster, record, losses));
         let source_has_more = || {
@@ -154,28 +85,22 @@ impl Store {
 
     /// The last millisecond before the last loss that is at least so sure.
     pub(crate) fn before_loss_ms(&self, cluster: &Cluster, least: Loss) -> u64 {
-        let last_ms = wall_ms_of(self.losses.of_cluster.last);
+        let last_ms = wall_ms_of(self.of_cluster.last);
         let loss_ms = match least {
-            _ if self.losses.pending >= Some(least) => cluster.wall_millis().max(last_ms + 1),
+            _ if self.pending >= Some(least) => cluster.wall_millis().max(last_ms + 1),
             Loss::Possible => last_ms,
-            Loss::Certain => wall_ms_of(self.losses.of_cluster.certain),
+            Loss::Certain => wall_ms_of(self.of_cluster.certain),
         };
         loss_ms.saturating_sub(1)
     }
 
     /// Whether all members have heard of the last loss. Then each further loss gets a later time, however slow their clocks are.
-    fn is_loss_known_to_all(&self, cluster: &Cluster) -> bool {
-        let KnownLosses {
-            of_cluster,
-            pending,
-            of_peers,
-            ..
-        } = &self.losses;
-        let has_heard = |node| node == cluster.me() || of_peers.get(&node) == Some(&of_cluster.last);
+    fn is_known_to_all(&self, cluster: &Cluster) -> bool {
+        let has_heard = |node| node == cluster.me() || self.of_peers.get(&node) == Some(&self.of_cluster.last);
         let all_have_heard = |topology: &Topology| {
             (topology.members().into_iter()).all(|node| topology.is_lost(node) || has_heard(node))
         };
-        pending.is_none() && cluster.topology().is_some_and(all_have_heard)
+        self.pending.is_none() && cluster.topology().is_some_and(all_have_heard)
     }
 
     /// The writes that a bucket had before the last loss: its own, and those of the sources of its promoted links.
@@ -185,24 +110,147 @@ impl Store {
         let brought = catalog.links().reach_of_promoted(bucket);
         let brought = brought.map(|(origin, until_ms)| (origin, until_ms.min(certain_ms)));
         // With any earlier time, the merge allows for slow clocks.
-        let doubt_ms = u64::from(!self.is_loss_known_to_all(cluster));
+        let doubt_ms = u64::from(!self.is_known_to_all(cluster));
         let own_ms = self.before_loss_ms(cluster, Loss::Possible).saturating_sub(doubt_ms);
         Reach(brought.chain([(own, own_ms)]).collect())
     }
 
     /// Remembers that the cluster has had a follower, so that later rounds need not search the consumers.
     pub(crate) fn note_followers(&mut self, catalog: &Catalog) {
-        self.losses.is_followed = self.losses.is_followed || catalog.has_had_followers();
+        self.is_followed = self.is_followed || catalog.has_had_followers();
     }
 
     /// Whether another cluster has ever followed this one.
     pub(crate) fn has_had_followers(&self) -> bool {
-        self.losses.is_followed
+        self.is_followed
     }
+}
 
+impl Store {
     /// The numbers of the cluster's last losses.
     pub(crate) fn losses(&self) -> Losses {
         self.losses.of_cluster
+    }
+
+    pub(crate) fn losses_mut(&mut self) -> LossWriter<'_> {
+        LossWriter {
+            known: &mut self.losses,
+            stamps: &mut self.stamps,
+            replica: &mut self.replica,
+        }
+    }
+}
+
+/// Changes the [`KnownLosses`], and stores each change with the next batch.
+pub(crate) struct LossWriter<'a> {
+    known: &'a mut KnownLosses,
+    stamps: &'a mut Stamps,
+    replica: &'a mut Replica,
+}
+
+impl LossWriter<'_> {
+    pub(crate) fn note(&mut self, loss: Loss) {
+        if self.known.pending < Some(loss) && !planted(Mutant::LossNotAnnounced) {
+            self.known.pending = Some(loss);
+            self.replica.clear_shelf();
+            self.store();
+        }
+    }
+
+    /// Notes a loss if the ring has gone on without a member that did not hand over its data.
+    pub(crate) fn note_lost_members(&mut self, cluster: &Cluster, before: &Topology) {
+        let Some(topology) = cluster.topology() else { return };
+        let is_lost = |node| topology.is_lost(node) || (topology.member(node).is_none() && before.will_remain(node));
+        let mut members = before.members().into_iter();
+        if members.any(|node| is_lost(node) && !before.is_lost(node)) {
+            self.note(Loss::Certain);
+        }
+    }
+
+    /// A new node starts with an empty disk, too. Call this as soon as the epoch is confirmed, because the node may be added a moment later.
+    pub(crate) fn forget_outside_ring(&mut self, cluster: &Cluster) {
+        let is_outside = cluster
+            .topology()
+            .is_none_or(|topology| topology.member(cluster.me()).is_none());
+        if self.known.pending.take_if(|_| is_outside).is_some() {
+            self.store();
+        }
+    }
+
+    /// Gives a pending loss its number. That waits until peers have been heard, because this node may have lost the earlier numbers too.
+    pub(crate) fn announce(&mut self, cluster: &Cluster) {
+        if !cluster.is_epoch_confirmed() {
+            return;
+        }
+        self.forget_outside_ring(cluster);
+        let Some(loss) = self.known.pending.take() else { return };
+        // Deletes tell losses apart by their milliseconds.
+        let number = self
+            .stamps
+            .version_after(cluster, last_version_at(wall_ms_of(self.known.of_cluster.last)));
+        let mut losses = self.known.of_cluster;
+        debug_assert!(
+            wall_ms_of(number) > wall_ms_of(losses.last),
+            "each loss has a millisecond of its own"
+        );
+        losses.last = number;
+        if loss == Loss::Certain {
+            losses.certain = number;
+        }
+        self.set(losses);
+    }
+
+    fn set(&mut self, losses: Losses) {
+        let before = self.known.of_cluster;
+        debug_assert!(
+            losses.last >= before.last && losses.hidden >= before.hidden,
+            "a loss is never forgotten"
+        );
+        // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
+        self.replica.clear_shelf();
+        self.known.of_cluster = losses;
+        self.store();
+    }
+
+    pub(crate) fn hear(&mut self, cluster: &Cluster, from: NodeId, theirs: Losses) {
+        self.known.of_peers.insert(from, theirs.last);
+        self.join(cluster, theirs);
+    }
+
+    fn join(&mut self, cluster: &Cluster, theirs: Losses) {
+        let ours = self.known.of_cluster;
+        let both = Losses {
+            last: ours.last.max(theirs.last),
+            certain: ours.certain.max(theirs.certain),
+            hidden: ours.hidden.max(theirs.hidden),
+        };
+        if both != ours {
+            // No later write may seem to be from before the loss.
+            let millis = wall_ms_of(both.last);
+            _ = self.stamps.observe(cluster, Timestamp { millis, logical: 0 });
+            self.set(both);
+        }
+    }
+
+    /// Lets a ballot close incarnations, or a group its reigns, unless a follower still needs to see the last loss. Returns whether it may.
+    pub(crate) fn try_allow_closing(&mut self, cluster: &Cluster, catalog: &Catalog) -> bool {
+        let losses = self.known.of_cluster;
+        if has_any_yet_to_check(cluster, catalog, losses) || self.known.pending.is_some() {
+            return false;
+        }
+        let mut consumers = catalog.consumers().iter();
+        // A start may have been a restore. That matters only to a link that has not checked it.
+        let hidden = if consumers.any(|record| is_given_up(cluster, record, losses)) {
+            losses.last
+        } else {
+            losses.certain
+        };
+        self.join(cluster, Losses { hidden, ..losses });
+        true
+    }
+
+    fn store(&mut self) {
+        records::put_losses(self.replica, self.known.of_cluster, self.known.pending);
     }
 }
 

@@ -1,20 +1,15 @@
 //! Reads and changes the objects and hints in the replica.
 
-use std::time::Duration;
-
 use annulus_api as api;
 use annulus_causality::{CausalContext, Object};
 use annulus_coordinator::Failure;
 use annulus_protocol::{Delta, DeltaKind, WireKey};
-use annulus_ring::{Address, NodeId, PartitionId, Topology};
+use annulus_ring::{Address, NodeId, Topology};
 use annulus_storage::{Applied, ApplyError, EngineError, HintError, Sender};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
-
-/// How often hints are checked.
-pub(super) const HANDOFF_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Store {
     /// `None` if this node does not know the present ring. Also for a strong key: no write, hint or repair of a peer may reach it, only the log of its group.
@@ -51,11 +46,6 @@ impl Store {
     /// Whether this node can tell a peer's writes apart. See [`WireKey::divisions`].
     pub(crate) fn has_partitions_for(&self, divisions: u8) -> bool {
         self.replica.layout().partitions().divisions() >= divisions
-    }
-
-    /// Whether this node cannot prove that its copy of a partition is complete.
-    pub(crate) fn is_recovering(&self, partition: PartitionId) -> bool {
-        self.replica.is_recovering(partition)
     }
 
     /// What this node has stored of a key: its object, and hints for itself.
@@ -152,16 +142,8 @@ impl Store {
             .hint(owner, address, dots, object, hint_deadline(cluster))?;
         self.has_own_hints |= owner == cluster.me();
         outbox.counters.hints_stored += 1;
-        self.schedule_handoff(cluster);
+        self.hint_timer.schedule(cluster.now());
         Ok(())
-    }
-
-    pub(crate) fn check_hints_now(&mut self, cluster: &Cluster) {
-        self.hints_due = Some(cluster.now());
-    }
-
-    pub(crate) fn schedule_handoff(&mut self, cluster: &Cluster) {
-        self.hints_due.get_or_insert(cluster.now() + HANDOFF_INTERVAL);
     }
 
     pub(crate) fn storage_view(&self, cluster: &Cluster) -> api::Storage {

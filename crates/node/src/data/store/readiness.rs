@@ -1,9 +1,7 @@
-//! Whether this node can serve, and whether it is busy with clients. Requests ask this before any work is done.
+//! Whether this node can serve. Requests ask this before any work is done.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use annulus_causality::Instant;
 use annulus_coordinator::Failure;
 use annulus_ring::NodeId;
 use annulus_sorting::Gather as _;
@@ -11,13 +9,9 @@ use annulus_sorting::Gather as _;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::data::store::Store;
-use crate::outbox::Outbox;
 
 /// A node that reaches no other member for so many heartbeats has probably lost its network.
 const ALONE_HEARTBEATS: u32 = 10;
-
-/// After a client's request, more are expected for this long.
-const BUSY: Duration = Duration::from_millis(100);
 
 impl Store {
     /// Whether this node can serve requests for keys.
@@ -42,16 +36,11 @@ impl Store {
             return Err(Failure::StorageUnavailable { detail });
         }
         cluster.check_joined()?;
-        if self.has_synced_start() {
+        if self.durable.has_synced_start() {
             return Ok(());
         }
         let reason = "it has just started and is waiting for its disk".into();
         Err(Failure::NotReady { reason })
-    }
-
-    /// Until then, a power loss could take the incarnation, and what an earlier process has written without a sync.
-    pub(crate) fn has_synced_start(&self) -> bool {
-        self.durable.has_synced(self.incarnation_batch)
     }
 
     /// Whether clients should use this node rather than another one. It still tries their requests.
@@ -71,15 +60,6 @@ impl Store {
             alone.as_secs()
         );
         Err(Failure::NotReady { reason })
-    }
-
-    /// Slows down background work for a moment, because the node is working for a client.
-    pub(crate) fn note_client_work(&mut self, cluster: &Cluster) {
-        self.busy_until = cluster.now() + BUSY;
-    }
-
-    pub(crate) fn is_busy(&self, cluster: &Cluster) -> bool {
-        cluster.now() < self.busy_until
     }
 
     /// Refuses what this node cannot store.
@@ -104,56 +84,48 @@ impl Store {
     /// Whether a load balancer should send requests to this node.
     pub(crate) fn check_ready(&self, cluster: &Cluster) -> Result<(), Failure> {
         self.check_contact(cluster)?;
-        self.check_recovered(cluster)?;
-        self.check_coordinates(cluster)
+        check_recovered(self, cluster)?;
+        check_coordinates(self, cluster)
     }
+}
 
-    /// Fails while this node does not serve some of its partitions yet, because it has restarted or the ring has changed.
-    fn check_coordinates(&self, cluster: &Cluster) -> Result<(), Failure> {
-        match self.count_not_serving(cluster) {
-            0 => Ok(()),
-            count => Err(Failure::NotReady {
-                reason: format!(
-                    "it has restarted or the ring has changed, so it must catch up with other owners of its partitions before it \
-                     serves them ({count} are left); this finishes by itself once the owners can be reached"
-                ),
-            }),
-        }
-    }
-
-    /// Fails while any partition of this node is recovering. Says which nodes the recovery waits for.
-    fn check_recovered(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let recovering = self.recovering(cluster);
-        if recovering.is_empty() {
-            return Ok(());
-        }
-        let owners: BTreeSet<NodeId> = recovering
-            .iter()
-            .flat_map(|&partition| cluster.other_owners(partition))
-            .gather();
-        let unreachable = owners.into_iter().filter(|&owner| !cluster.is_reachable(owner));
-        let unreachable: Vec<String> = unreachable.map(|owner| cluster.name_of(owner)).collect();
-        let next = if unreachable.is_empty() {
-            "this finishes by itself".to_owned()
-        } else {
-            format!(
-                "this cannot finish until {} can be reached: start the nodes that are down",
-                unreachable.join(", ")
-            )
-        };
-        Err(Failure::NotReady {
+/// Fails while this node does not serve some of its partitions yet, because it has restarted or the ring has changed.
+fn check_coordinates(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
+    match store.confirmation.count_not_serving(cluster, &store.replica) {
+        0 => Ok(()),
+        count => Err(Failure::NotReady {
             reason: format!(
-                "it is recovering partitions ({}) from their other owners, which serve them meanwhile; {next}",
-                recovering.len()
+                "it has restarted or the ring has changed, so it must catch up with other owners of its partitions before it \
+                 serves them ({count} are left); this finishes by itself once the owners can be reached"
             ),
-        })
+        }),
     }
+}
 
-    /// Whether this node may answer a peer's request with this deadline. Otherwise the caller refuses it. Also notes that clients are active.
-    pub(crate) fn admit_peer_request(&mut self, cluster: &Cluster, outbox: &mut Outbox, deadline: Instant) -> bool {
-        self.note_client_work(cluster);
-        let in_time = cluster.now() <= deadline;
-        outbox.counters.expired += u64::from(!in_time);
-        in_time && !cluster.waits_after_restore()
+/// Fails while any partition of this node is recovering. Says which nodes the recovery waits for.
+fn check_recovered(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
+    let recovering = store.recovering(cluster);
+    if recovering.is_empty() {
+        return Ok(());
     }
+    let owners: BTreeSet<NodeId> = recovering
+        .iter()
+        .flat_map(|&partition| cluster.other_owners(partition))
+        .gather();
+    let unreachable = owners.into_iter().filter(|&owner| !cluster.is_reachable(owner));
+    let unreachable: Vec<String> = unreachable.map(|owner| cluster.name_of(owner)).collect();
+    let next = if unreachable.is_empty() {
+        "this finishes by itself".to_owned()
+    } else {
+        format!(
+            "this cannot finish until {} can be reached: start the nodes that are down",
+            unreachable.join(", ")
+        )
+    };
+    Err(Failure::NotReady {
+        reason: format!(
+            "it is recovering partitions ({}) from their other owners, which serve them meanwhile; {next}",
+            recovering.len()
+        ),
+    })
 }

@@ -20,24 +20,29 @@ const WHOLE: &str = "whole";
 
 /// These records, as loaded when the node starts.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(super) struct Remembered {
     pub(super) losses: KnownLosses,
     pub(super) witness: Witness,
-    pub(super) history_from: u64,
+
     /// Since when the node may lack writes of another region. See [`super::staleness`].
     pub(super) gap_since_ms: Option<u64>,
     /// See [`put_whole`].
     pub(super) is_whole: bool,
 }
 
-impl Memory {
-    pub(super) fn load(records: &impl Records) -> Result<Memory, OpenError> {
+impl Remembered {
+    pub(super) fn load(records: &impl Records) -> Result<Remembered, OpenError> {
         let peers = records.read(WITNESS, decode_witness)?;
         let last_batches = records.read(LAST_BATCHES, decode_last_batches)?;
-        Ok(Memory {
+        let history_from = records.array(HISTORY_FROM)?.map_or(0, u64::from_be_bytes);
+        Ok(Remembered {
             losses: records.read(LOSSES, decode_losses)?.unwrap_or_default(),
-            witness: Witness::new(peers.unwrap_or_default(), last_batches.unwrap_or_default()),
-            history_from: records.array(HISTORY_FROM)?.map_or(0, u64::from_be_bytes),
+            witness: Witness::new(
+                peers.unwrap_or_default(),
+                last_batches.unwrap_or_default(),
+                history_from,
+            ),
+
             gap_since_ms: match records.get(GAP_SINCE)?.filter(|bytes| !bytes.is_empty()) {
                 Some(bytes) => Some(u64::from_be_bytes(array(GAP_SINCE, &bytes)?)),
                 None => None,
@@ -60,9 +65,9 @@ pub(super) fn put_gap_since(replica: &mut Replica, since_ms: Option<u64>) {
     replica.put_meta(GAP_SINCE, since_ms.map(u64::to_be_bytes).as_slice().as_flattened());
 }
 
-pub(super) fn put_losses(replica: &mut Replica, losses: &KnownLosses) {
-    let Losses { last, certain, hidden } = losses.of_cluster;
-    let numbers = [last, certain, hidden, losses.pending.map_or(0, |loss| 1 + loss as u64)];
+pub(super) fn put_losses(replica: &mut Replica, losses: Losses, pending: Option<Loss>) {
+    let Losses { last, certain, hidden } = losses;
+    let numbers = [last, certain, hidden, pending.map_or(0, |loss| 1 + loss as u64)];
     let bytes = encoded(|out| numbers.into_iter().for_each(|number| put_varint(out, number)));
     replica.put_meta(LOSSES, &bytes);
 }
@@ -70,15 +75,12 @@ pub(super) fn put_losses(replica: &mut Replica, losses: &KnownLosses) {
 fn decode_losses(reader: &mut Reader) -> Result<KnownLosses, annulus_causality::DecodeError> {
     let mut number = || reader.varint(LOSSES);
     let (last, certain, hidden) = (number()?, number()?, number()?);
-    Ok(KnownLosses {
-        of_cluster: Losses { last, certain, hidden },
-        pending: match number()? {
-            0 => None,
-            1 => Some(Loss::Possible),
-            _ => Some(Loss::Certain),
-        },
-        ..KnownLosses::default()
-    })
+    let pending = match number()? {
+        0 => None,
+        1 => Some(Loss::Possible),
+        _ => Some(Loss::Certain),
+    };
+    Ok(KnownLosses::new(Losses { last, certain, hidden }, pending))
 }
 
 pub(super) fn put_witness(replica: &mut Replica, peers: &BTreeMap<NodeId, Witnessed>) {

@@ -15,8 +15,10 @@ use annulus_storage::Volume;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
-use crate::data::store::heard::count_writes;
+use crate::data::store::heard::{HeardClocks, count_writes};
+use crate::data::store::staleness::Gaps;
 use crate::outbox::Outbox;
+use crate::stored::Replica;
 
 /// The figures are not computed again before this.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -73,6 +75,7 @@ impl Shared {
             elsewhere: Vec::new(),
             received: Volume::default(),
         };
+        debug_assert!(cluster.holds(partition), "a node speaks only for what it stores");
         let here = cluster.region_of(cluster.me());
         for owner in topology.holders(partition) {
             let region = cluster.region_of(owner);
@@ -108,9 +111,16 @@ impl Shared {
 
 impl Elsewhere {
     /// Finds out what this region lacks. `new` arrived here since the last time.
-    fn compare(&mut self, cluster: &Cluster, store: &mut Store, partition: PartitionId, new: Volume) {
-        let clock = store.replica.clock(partition);
-        let lacking = match store.heard.lacking(&self.owners, partition, clock) {
+    fn compare(
+        &mut self,
+        cluster: &Cluster,
+        replica: &Replica,
+        heard: &mut HeardClocks,
+        partition: PartitionId,
+        new: Volume,
+    ) {
+        let clock = replica.clock(partition);
+        let lacking = match heard.lacking(&self.owners, partition, clock) {
             Some(lacking) => lacking,
             // Their clocks will arrive soon.
             None if cluster.startup_ends_at().is_some()
@@ -119,14 +129,14 @@ impl Elsewhere {
                 return;
             }
             None => {
-                let logged = store.replica.logged(partition);
+                let logged = replica.logged(partition);
                 let known = clock.difference(&logged);
                 let lacking = clock.difference(&known);
-                store.heard.assume(self.owners[0], partition, known);
+                heard.assume(self.owners[0], partition, known);
                 lacking
             }
         };
-        self.lacks = self.lacks.followed_by(cluster, store, partition, &lacking, new);
+        self.lacks = self.lacks.followed_by(cluster, replica, partition, &lacking, new);
     }
 
     /// An owner that should be asked for its clock, if it is time for that. They take turns.
@@ -150,7 +160,7 @@ impl Backlog {
     fn followed_by(
         self,
         cluster: &Cluster,
-        store: &Store,
+        replica: &Replica,
         partition: PartitionId,
         lacking: &CausalContext,
         new: Volume,
@@ -167,11 +177,11 @@ impl Backlog {
         let bytes = if writes <= known.writes {
             (u128::from(known.bytes) * u128::from(writes) / u128::from(known.writes)) as u64
         } else {
-            let older = (writes - known.writes).saturating_mul(store.mean_object_bytes());
+            let older = (writes - known.writes).saturating_mul(mean_object_bytes(replica));
             known.bytes.saturating_add(older)
         };
         // The log may no longer name the oldest write.
-        let since_ms = store.replica.stored_since(partition, lacking).or(self.since_ms);
+        let since_ms = replica.stored_since(partition, lacking).or(self.since_ms);
         Backlog {
             volume: Volume { writes, bytes },
             since_ms: Some(since_ms.unwrap_or(cluster.wall_millis())),
@@ -180,16 +190,31 @@ impl Backlog {
 }
 
 impl RegionLags {
-    fn on_report(&mut self, now: Instant, peer: NodeId, report: Option<RegionReport>) {
+    /// A peer has said how far the regions are behind.
+    pub(crate) fn on_report(&mut self, now: Instant, peer: NodeId, report: Option<RegionReport>) {
         match report {
             Some(report) => _ = self.of_peers.insert(peer, (now, report)),
             None => _ = self.of_peers.remove(&peer),
         }
     }
 
-    fn compute(&mut self, cluster: &Cluster, store: &mut Store, outbox: &mut Outbox) {
+    /// Computes how far other regions are behind, unless that has just been done.
+    fn compute(
+        &mut self,
+        cluster: &Cluster,
+        replica: &mut Replica,
+        heard: &mut HeardClocks,
+        gaps: &mut Gaps,
+        outbox: &mut Outbox,
+    ) {
+        if self
+            .computed
+            .is_some_and(|at| cluster.now().saturating_duration_since(at) < PAUSE)
+        {
+            return;
+        }
         self.computed = Some(cluster.now());
-        self.note_away(cluster, store);
+        self.note_away(cluster, replica, gaps);
         let Some(topology) = cluster.topology() else { return };
         let here = cluster.region_of(cluster.me());
         let members = topology.members().into_iter();
@@ -201,15 +226,14 @@ impl RegionLags {
         }
         if self.epoch != topology.epoch() {
             self.epoch = topology.epoch();
-            let layout = store.replica.layout().partitions();
+            let layout = replica.layout().partitions();
             let before = std::mem::take(&mut self.partitions).into_iter();
             let held = before.filter(|(partition, _)| partition.is_one_of(layout) && cluster.holds(*partition));
             let moved = held.map(|(partition, shared)| (partition, shared.moved(cluster, topology, partition)));
             self.partitions = moved.gather();
             self.of_peers.retain(|peer, _| topology.member(*peer).is_some());
         }
-        let new = store
-            .replica
+        let new = replica
             .partitions()
             .filter(|partition| !self.partitions.contains_key(partition));
         let new = new.filter(|partition| cluster.holds(*partition));
@@ -217,19 +241,16 @@ impl RegionLags {
             .map(|partition| (partition, Shared::new(cluster, topology, partition)))
             .collect();
         self.partitions.extend(new);
-        self.own.is_recovering = store.replica.is_any_recovering();
-        self.own.unheard = others
-            .into_iter()
-            .filter(|member| !store.heard.has_any_of(*member))
-            .collect();
+        self.own.is_recovering = replica.is_any_recovering();
+        self.own.unheard = others.into_iter().filter(|member| !heard.has_any_of(*member)).collect();
         let mut partitions = std::mem::take(&mut self.partitions);
         let mut questions = BTreeMap::<NodeId, Vec<PartitionId>>::new();
         for (partition, shared) in &mut partitions {
-            let received = store.replica.received(*partition);
+            let received = replica.received(*partition);
             let new = since(shared.received, received);
             shared.received = received;
             for elsewhere in &mut shared.elsewhere {
-                elsewhere.compare(cluster, store, *partition, new);
+                elsewhere.compare(cluster, replica, heard, *partition, new);
                 if let Some(since_ms) = elsewhere.lacks.since_ms
                     && self.is_speaker(cluster, &shared.here, &elsewhere.owners)
                 {
@@ -284,7 +305,7 @@ impl RegionLags {
         self.away_since.contains_key(region)
     }
 
-    fn note_away(&mut self, cluster: &Cluster, store: &mut Store) {
+    fn note_away(&mut self, cluster: &Cluster, replica: &mut Replica, gaps: &mut Gaps) {
         let away = members_by_region(cluster)
             .into_iter()
             .filter(|(_, members)| !reaches_any(cluster, members));
@@ -305,7 +326,7 @@ impl RegionLags {
             let reports = there.map(|(_, (at, report))| (*at, report));
             let (age, _) = reported_lag(cluster, reports, cluster.region_of(cluster.me()));
             let oldest_ms = cluster.wall_millis().saturating_sub(age.as_millis() as u64);
-            store.open_gap(region, oldest_ms.min(*since_ms));
+            gaps.open(replica, region, oldest_ms.min(*since_ms));
         }
     }
 
@@ -315,6 +336,38 @@ impl RegionLags {
         let peers = self.of_peers.iter().filter(|(peer, _)| cluster.is_reachable(**peer));
         let reports = own.into_iter().chain(peers.map(|(_, (at, report))| (*at, report)));
         reported_lag(cluster, reports, region)
+    }
+
+    /// Whether the peer is in this region, and has said last that none of its partitions is recovering.
+    pub(super) fn is_intact_neighbour(&self, cluster: &Cluster, peer: NodeId) -> bool {
+        let report = self.of_peers.get(&peer);
+        cluster.region_of(peer) == cluster.region_of(cluster.me())
+            && report.is_some_and(|(_, report)| !report.is_recovering)
+    }
+
+    /// All regions, and how far they are behind, sorted by name.
+    pub(crate) fn views(&self, cluster: &Cluster) -> Vec<RegionView> {
+        let here = cluster.region_of(cluster.me());
+        let views = members_by_region(cluster).into_iter().map(|(region, members)| {
+            let (behind, behind_bytes) = if region == here {
+                Default::default()
+            } else {
+                self.lag_of(cluster, region)
+            };
+            let away_since = || {
+                let since = self.away_since.get(region).copied();
+                since.unwrap_or_else(|| last_heard_ms(cluster, &members))
+            };
+            RegionView {
+                name: region.to_owned(),
+                nodes: members.iter().map(|member| cluster.name_of(*member)).collect(),
+                away_since_ms: (!reaches_any(cluster, &members)).then(away_since),
+                behind,
+                behind_bytes,
+                round_trip: cluster.measured_round_trip_to(region),
+            }
+        });
+        views.collect()
     }
 }
 
@@ -338,19 +391,13 @@ fn reported_lag<'a>(
 impl Store {
     /// Computes how far other regions are behind, unless that has just been done.
     pub(crate) fn compare_regions(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
-        let is_recent = |at: Instant| cluster.now().saturating_duration_since(at) < PAUSE;
-        if !self.region_lags.computed.is_some_and(is_recent) {
-            let mut lags = std::mem::take(&mut self.region_lags);
-            lags.compute(cluster, self, outbox);
-            self.region_lags = lags;
-        }
+        self.region_lags
+            .compute(cluster, &mut self.replica, &mut self.heard, &mut self.gaps, outbox);
     }
 
     /// Notes which regions are away. Heartbeats do that too, but a node that reaches nobody sends none.
     pub(crate) fn note_away_regions(&mut self, cluster: &Cluster) {
-        let mut lags = std::mem::take(&mut self.region_lags);
-        lags.note_away(cluster, self);
-        self.region_lags = lags;
+        self.region_lags.note_away(cluster, &mut self.replica, &mut self.gaps);
     }
 
     /// What to tell a peer about other regions. If it is in another region itself, it only hears how far that is behind. `None` if there is only
@@ -379,51 +426,6 @@ impl Store {
             behind: behind.cloned().collect(),
             ..RegionReport::default()
         })
-    }
-
-    /// Whether the peer is in this region, and has said last that none of its partitions is recovering.
-    pub(super) fn is_intact_neighbour(&self, cluster: &Cluster, peer: NodeId) -> bool {
-        let report = self.region_lags.of_peers.get(&peer);
-        cluster.region_of(peer) == cluster.region_of(cluster.me())
-            && report.is_some_and(|(_, report)| !report.is_recovering)
-    }
-
-    /// All regions, and how far they are behind, sorted by name.
-    pub(crate) fn region_views(&self, cluster: &Cluster) -> Vec<RegionView> {
-        let here = cluster.region_of(cluster.me());
-        let views = members_by_region(cluster).into_iter().map(|(region, members)| {
-            let (behind, behind_bytes) = if region == here {
-                Default::default()
-            } else {
-                self.region_lags.lag_of(cluster, region)
-            };
-            let away_since = || {
-                let since = self.region_lags.away_since.get(region).copied();
-                since.unwrap_or_else(|| last_heard_ms(cluster, &members))
-            };
-            RegionView {
-                name: region.to_owned(),
-                nodes: members.iter().map(|member| cluster.name_of(*member)).collect(),
-                away_since_ms: (!reaches_any(cluster, &members)).then(away_since),
-                behind,
-                behind_bytes,
-                round_trip: cluster.measured_round_trip_to(region),
-            }
-        });
-        views.collect()
-    }
-
-    fn mean_object_bytes(&self) -> u64 {
-        let stored = self.replica.stored_size();
-        stored
-            .bytes
-            .checked_div(stored.objects.unwrap_or_default())
-            .unwrap_or_default()
-    }
-
-    /// A peer has said how far the regions are behind.
-    pub(crate) fn hear_regions(&mut self, cluster: &Cluster, peer: NodeId, report: Option<RegionReport>) {
-        self.region_lags.on_report(cluster.now(), peer, report);
     }
 }
 
@@ -457,4 +459,12 @@ fn since(before: Volume, now: Volume) -> Volume {
         (Some(writes), Some(bytes)) => Volume { writes, bytes },
         _ => now,
     }
+}
+
+fn mean_object_bytes(replica: &Replica) -> u64 {
+    let stored = replica.stored_size();
+    stored
+        .bytes
+        .checked_div(stored.objects.unwrap_or_default())
+        .unwrap_or_default()
 }

@@ -14,10 +14,12 @@ use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
+use crate::data::store::heard::HeardClocks;
+use crate::stored::Replica;
 
 /// What an old owner knows of the writes of stragglers.
 #[derive(Debug)]
-pub(super) enum Stragglers {
+pub(crate) enum Stragglers {
     /// The process has just started, so any write on its disk may be a straggler's.
     Unknown,
     /// No change is in the stage [`Stage::WritingBoth`].
@@ -26,7 +28,7 @@ pub(super) enum Stragglers {
 }
 
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(crate) struct Watch {
     /// The ID of the change.
     change: u64,
     /// The first epoch of the stage that this process has known.
@@ -74,18 +76,20 @@ impl Store {
         watch.takes_writes &= !watch.taken.is_empty() && topology.members().into_iter().any(may_write);
         self.stragglers = Stragglers::Watched(watch);
     }
+}
 
+impl Stragglers {
     /// Notes a write that a peer has begun in `epoch`, if that is before the present stage. Refuses it if it comes too late.
     ///
     /// A peer that has stored the stage meanwhile has also synced its own copy, so its write is never too late.
-    pub(crate) fn admit_straggler(
+    pub(crate) fn admit(
         &mut self,
         cluster: &Cluster,
         (coordinator, epoch): (NodeId, u64),
         partition: PartitionId,
         dots: &CausalContext,
     ) -> Result<(), Refusal> {
-        let Stragglers::Watched(watch) = &mut self.stragglers else {
+        let Stragglers::Watched(watch) = self else {
             return Ok(());
         };
         if epoch >= watch.since || !watch.taken.contains_key(&partition) {
@@ -99,15 +103,21 @@ impl Store {
     }
 
     /// The number of partitions in which an heir may lack the write of a straggler, plus one while more can come.
-    pub(super) fn left_by_stragglers(&self, cluster: &Cluster, topology: &Topology) -> u64 {
-        let Stragglers::Watched(watch) = &self.stragglers else {
+    pub(super) fn unfinished(
+        &self,
+        cluster: &Cluster,
+        topology: &Topology,
+        replica: &Replica,
+        heard: &HeardClocks,
+    ) -> u64 {
+        let Stragglers::Watched(watch) = self else {
             return 0;
         };
         let is_open = |&(&partition, taken): &(&PartitionId, &CausalContext)| {
             // Nobody can fetch what this node has failed to store, or has lost since.
-            let ours = self.replica.clock(partition);
+            let ours = replica.clock(partition);
             let lacks = |heir| {
-                let theirs = self.heard.get(heir, partition);
+                let theirs = heard.get(heir, partition);
                 heir != cluster.me() && theirs.is_none_or(|theirs| taken.difference(theirs).intersects(ours))
             };
             taken.intersects(ours) && heirs(topology, partition).any(lacks)

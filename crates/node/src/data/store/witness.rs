@@ -43,17 +43,12 @@ impl Store {
     /// What this node tells its peers about its disk. An incarnation that a crash could still lose is not named with a batch: the directory would then
     /// look like an old copy.
     pub(crate) fn report_of_disk(&self, cluster: &Cluster) -> Witnessed {
-        let durable = if self.has_synced(self.incarnation_batch) {
+        let durable = if self.durable.has_synced_start() {
             self.durable.last_written()
         } else {
             0
         };
         self.witness.to_tell(cluster.incarnation(), durable)
-    }
-
-    /// What a peer has last reported about its own disk.
-    pub(crate) fn witnessed(&self, peer: NodeId) -> Option<Witnessed> {
-        self.witness.of_peer(peer)
     }
 
     /// Notes where the present incarnation ends. The node serves again only once the next batch, which stores the new one, is durable.
@@ -62,6 +57,6 @@ impl Store {
             .end_incarnation(cluster.incarnation(), self.replica.last_batch());
         records::put_last_batches(&mut self.replica, self.witness.last_batches());
         self.recovery.begin_incarnation();
-        self.incarnation_batch = self.replica.last_batch() + 1;
+        self.durable.begin_incarnation(self.replica.last_batch() + 1);
     }
 }

@@ -30,8 +30,9 @@ impl Held {
         let is_ahead = self.replica.is_established()
             && self.replica.state().applied == self.replica.last().index
             && store
-                .frontier(self.group)
-                .is_some_and(|frontier| store.has_unlogged_writes(self.group, frontier));
+                .frontiers
+                .get(self.group)
+                .is_some_and(|frontier| store.copy_of(self.group).has_unlogged_writes(frontier));
         lead.confirming_round = is_ahead.then(|| lead.confirming_round.unwrap_or(self.replica.next_round()));
         if lead
             .confirming_round
@@ -44,8 +45,9 @@ impl Held {
     /// See [`Orphan::is_ruined`].
     fn is_ruined(&self, cluster: &Cluster, store: &Store) -> bool {
         // It need not be established: a follower that waits for the lost writes keeps it from that.
-        let has_lost_writes =
-            self.replica.is_leader() && !store.is_complete(self.group) && store.has_caught_up_in(cluster, self.group);
+        let has_lost_writes = self.replica.is_leader()
+            && !store.copy_of(self.group).is_complete()
+            && store.has_caught_up_in(cluster, self.group);
         let round = self.lead.as_ref().and_then(|lead| lead.confirming_round);
         let has_lost_entries = round.is_some_and(|round| round <= self.replica.confirmed_round());
         has_lost_writes || has_lost_entries || self.replica.has_diverged()
@@ -195,7 +197,8 @@ impl Groups {
             let mut rings = [topology.ring()].into_iter().chain(topology.other_ring());
             let claimed = self.claims.of(group).and_then(|(_, claim)| claim.committed);
             let needs_snapshot = claimed.is_some_and(|(_, released)| released > replica.last().index);
-            let is_current = replica.config().counts_fully(replica.id()) && store.is_complete(group) && !needs_snapshot;
+            let is_current =
+                replica.config().counts_fully(replica.id()) && store.copy_of(group).is_complete() && !needs_snapshot;
             !is_current
                 && !self.is_orphaned(cluster, group)
                 && rings.all(|ring| ring.preference_list(partition).is_owner(cluster.me()))

@@ -140,7 +140,7 @@ impl Groups {
                 }
             }
             // Reading may have found damage.
-            if !deletes.is_empty() && cx.store.is_exact(group) {
+            if !deletes.is_empty() && cx.store.copy_of(group).is_exact() {
                 cx.outbox.counters.versions_expired += deletes.len() as u64;
                 serving.propose(cx, deletes, -(freed as i64));
                 self.touched.insert(group);

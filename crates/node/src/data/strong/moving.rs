@@ -47,9 +47,9 @@ impl Groups {
         let unmoved = self.held.iter().filter(|(group, held)| {
             let (wanted, config) = (wanted(cluster, **group), held.replica.config());
             let stays = wanted.voters.contains(&me);
-            let has_moved = config.has_reached(&wanted) && store.has_synced(held.config_batch);
+            let has_moved = config.has_reached(&wanted) && store.durable.has_synced(held.config_batch);
             let is_done = if stays {
-                (has_moved && config.stays(held.replica.id()) && store.is_complete(**group))
+                (has_moved && config.stays(held.replica.id()) && store.copy_of(**group).is_complete())
                     || closed.contains_key(group)
             } else {
                 has_moved

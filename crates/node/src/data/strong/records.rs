@@ -41,7 +41,7 @@ pub(super) fn put_state(store: &mut Store, group: Group, held: &Held) {
         put_varint(&mut rest, number);
     }
     put_bytes(&mut rest, &state.config.to_bytes());
-    if let Some(frontier) = store.frontier(group) {
+    if let Some(frontier) = store.frontiers.get(group) {
         frontier.encode(&mut rest);
     }
     let state = GroupState {

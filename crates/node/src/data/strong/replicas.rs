@@ -83,10 +83,9 @@ impl Groups {
                     ..Held::new(group, replica, loaded.generation, false)
                 },
             );
-            cx.store
-                .frontiers
-                .applied
-                .extend(loaded.frontier.map(|frontier| (group, frontier)));
+            if let Some(frontier) = loaded.frontier {
+                cx.store.frontiers.set(group, frontier);
+            }
             self.touched.insert(group);
         } else {
             cx.store.replica.put_group(group, None);
@@ -187,7 +186,7 @@ impl Groups {
                 cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
             }
         }
-        let before = cx.store.frontier(group).cloned().unwrap_or_default();
+        let before = cx.store.frontiers.get(group).cloned().unwrap_or_default();
         self.remove(cx.store, group);
         let Some(founder) = founder else { return };
         let frontier = Frontier {
@@ -196,9 +195,10 @@ impl Groups {
             is_inheriting: founding.is_repeated,
             ..Frontier::default()
         };
-        cx.store.frontiers.applied.insert(group, frontier);
+        cx.store.frontiers.set(group, frontier);
         if founding.is_repeated {
-            cx.store.unconfirm_group(cx.cluster, group);
+            let partition = cx.store.partition_of(group);
+            cx.store.confirmation.unconfirm(cx.cluster, partition);
         }
         let state = State::founding(member_of(founder).id, founding.founders.iter().map(member_of).collect());
         let held = Held::starting(
@@ -219,7 +219,7 @@ impl Groups {
                 .iter()
                 .for_each(|(_, sequence)| store.replica.delete_entry(group, *sequence));
             store.replica.put_group(group, None);
-            store.frontiers.applied.remove(&group);
+            store.frontiers.remove(group);
         }
     }
 

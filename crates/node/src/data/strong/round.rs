@@ -73,7 +73,7 @@ fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
     let (replica, now) = (&cx.store.replica, cx.cluster.now());
     if let Step::Append { entries, .. } = &envelope.step
         && replica.reads_wait()
-        && cx.store.may_fetch(now, Priority::Client)
+        && cx.store.fetches.has_room(now, Priority::Client)
     {
         let writes = entries.iter().filter(|entry| !entry.is_config);
         let writes = writes.filter_map(|entry| Writes::from_bytes(entry.data.clone()).ok());
@@ -81,7 +81,7 @@ fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
             .flat_map(|writes| writes.writes)
             .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout().partitions()));
         let fetches = addresses.filter_map(|address| replica.fetch_key(&address)).collect();
-        cx.store.fetch(cx.outbox, now, Priority::Client, fetches);
+        cx.store.fetches.begin(cx.outbox, now, Priority::Client, fetches);
     }
 }
 
@@ -93,7 +93,7 @@ impl Groups {
             return;
         }
         // The entries and votes that were loaded may not be synced yet, so acknowledge nothing before the first sync.
-        if !cx.store.has_synced_start() {
+        if !cx.store.durable.has_synced_start() {
             return;
         }
         for GroupMessage {
@@ -196,7 +196,7 @@ impl Groups {
             let config_epoch = (held.replica.config().epoch, held.replica.config().is_joint());
             let mut ready = held
                 .replica
-                .ready(|| records::encode_frontier(cx.store.frontier(group)));
+                .ready(|| records::encode_frontier(cx.store.frontiers.get(group)));
             if config_epoch != (held.replica.config().epoch, held.replica.config().is_joint()) {
                 held.config_batch = cx.store.replica.last_batch() + 1;
             }
@@ -285,7 +285,7 @@ impl Held {
         };
         let has_data = || {
             let frontier = Frontier::decode(&mut Reader::new(snapshot.state.clone()));
-            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.has_reached(self.group, &frontier))
+            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.copy_of(self.group).has_reached(&frontier))
         };
         envelope.to == self.replica.id()
             && self.replica.would_restore(snapshot)
@@ -314,7 +314,7 @@ impl Held {
             if planted(Mutant::SnapshotWithoutData) {
                 store.replica.assume(group, &frontier);
             }
-            store.frontiers.applied.insert(group, frontier);
+            store.frontiers.set(group, frontier);
         }
         for (index, entry) in ready.appended.drain(..) {
             *last_sequence += 1;
@@ -328,7 +328,7 @@ impl Held {
             store.replica.put_entry(group, *last_sequence, &entry);
         }
         if let Some(number) = ready.awaits_sync {
-            store.after_sync(Completion::Logged {
+            store.durable.after_sync(Completion::Logged {
                 group,
                 id: self.replica.id(),
                 number,

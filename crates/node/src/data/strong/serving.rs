@@ -183,8 +183,8 @@ impl Held {
             !replica.is_handing_over() && (replica.is_established() || planted(Mutant::ServesBeforeOwnTerm))
         });
         let lead = lead.ok_or("the leader of the key is changing; try again")?;
-        let is_exact = cx.store.is_exact(group) || planted(Mutant::IncompleteLeaderServes);
-        let applied = cx.store.frontier(group).filter(|_| is_exact);
+        let is_exact = cx.store.copy_of(group).is_exact() || planted(Mutant::IncompleteLeaderServes);
+        let applied = cx.store.frontiers.get(group).filter(|_| is_exact);
         let applied = applied.ok_or(
             "the leader of the key lacks writes, or has some that its log lacks; `annulus status` shows what to do",
         )?;
@@ -383,7 +383,7 @@ impl Groups {
     fn try_ask(&mut self, cx: &mut Context<'_>, asker: Asker, ask: Ask) -> Result<(), Box<Told>> {
         let (cluster, bucket) = (cx.cluster, ask.wish.bucket());
         cx.store.readiness(cluster).map_err(|failure| later(&failure))?;
-        if !cx.store.admit_peer_request(cluster, cx.outbox, ask.deadline) {
+        if !cx.store.clients.admit_peer_request(cluster, cx.outbox, ask.deadline) {
             return Err(later("the request has reached the leader of the key too late"));
         }
         let config = cx.catalog.bucket_config(cluster, bucket);
@@ -582,7 +582,7 @@ impl Survey {
         if !self
             .groups
             .iter()
-            .all(|group| cx.store.is_exact(*group) || planted(Mutant::IncompleteLeaderServes))
+            .all(|group| cx.store.copy_of(*group).is_exact() || planted(Mutant::IncompleteLeaderServes))
         {
             return *later("the leaders of some keys are changing; try again");
         }
@@ -622,7 +622,7 @@ fn dots_of(store: &Store, groups: &[Group]) -> CausalContext {
     let mut dots = CausalContext::new();
     for (group, frontier) in groups
         .iter()
-        .filter_map(|group| Some((*group, store.frontier(*group)?)))
+        .filter_map(|group| Some((*group, store.frontiers.get(*group)?)))
     {
         dots.union(&frontier.dots(group));
     }
@@ -647,7 +647,7 @@ fn read_applied(cx: &mut Context<'_>, placement: Placement, bucket: &Bucket, key
 /// What this copy has. Without a majority nobody deletes expired values, so it hides those that any leader would have deleted by now.
 fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key: &Key) -> Told {
     let group = Group::of(config.placement, bucket, key);
-    if !cx.cluster.holds_group(group) || !cx.store.is_complete(group) {
+    if !cx.cluster.holds_group(group) || !cx.store.copy_of(group).is_complete() {
         return *later("the copies of the key that can be reached are not complete yet; try again");
     }
     let cluster = cx.cluster;

@@ -101,7 +101,8 @@ impl Groups {
             .into_iter()
             .for_each(|group| self.tend(cx, group));
         self.note_unused(cx.catalog);
-        cx.store.frontiers.unmoved = (cluster.epoch(), self.unmoved(cluster, cx.store));
+        let unmoved = self.unmoved(cluster, cx.store);
+        cx.store.frontiers.set_unmoved(cluster, unmoved);
         self.sweep.plan(cluster.now());
         self.claims.have_own_changed = true;
     }
@@ -196,28 +197,29 @@ impl Groups {
         {
             replica.cancel_handover();
         }
-        let successor = if self.is_leaving || !replica.config().stays(replica.id()) || !store.is_complete(group) {
-            Successor::Any
-        } else if cluster.is_full() {
-            Successor::WithSpace
-        } else {
-            Successor::Preferred
-        };
+        let successor =
+            if self.is_leaving || !replica.config().stays(replica.id()) || !store.copy_of(group).is_complete() {
+                Successor::Any
+            } else if cluster.is_full() {
+                Successor::WithSpace
+            } else {
+                Successor::Preferred
+            };
         self.claims.have_own_changed |= std::mem::replace(&mut lead.successor, successor) != successor;
         let is_reachable = |node| cluster.is_reachable(NodeId(node));
-        let applied = store.frontier(group);
+        let applied = store.frontiers.get(group);
         match applied.filter(|frontier| frontier.is_inheriting) {
             None => replica.reconfigure(&wanted(cluster, group), is_reachable),
             Some(frontier)
                 if replica.is_established() && lead.tip.is_none() && store.has_caught_up_in(cluster, group) =>
             {
-                lead.propose_frontier(replica, group, frontier.inheriting(group, store.clock_of(group)));
+                lead.propose_frontier(replica, group, frontier.inheriting(group, store.copy_of(group).clock));
             }
             Some(_) => return true,
         }
         let tip = lead.tip.as_ref().or(applied).filter(|_| replica.is_established());
         if let Some(after) = tip.and_then(|tip| store.with_reigns_closed(cluster, group, tip))
-            && cx.store.try_allow_closing(cluster, cx.catalog)
+            && cx.store.losses_mut().try_allow_closing(cluster, cx.catalog)
         {
             lead.propose_frontier(replica, group, after);
         }
@@ -241,7 +243,8 @@ impl Groups {
             let _ = held.replica.receive(from.0, snapshot);
         }
         let may_lead = held.may_lead(cluster, store);
-        let is_fit = !self.is_leaving && store.is_complete(group) && held.replica.config().stays(held.replica.id());
+        let is_fit =
+            !self.is_leaving && store.copy_of(group).is_complete() && held.replica.config().stays(held.replica.id());
         let waits = match self.claims.of(group) {
             Some((leader, claim)) if may_lead && is_fit => {
                 held.election = None;
@@ -287,7 +290,7 @@ impl Held {
             place: (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32,
             live_voters: ranks.len() as u32,
             round_trip: self.round_trip(cluster),
-            sync_time: cx.store.sync_time(),
+            sync_time: cx.store.durable.sync_time(),
         };
         // After a handover, the successor's votes or its claim are on their way.
         let times = (cluster.now(), cluster.now() + TEND_AFTER);

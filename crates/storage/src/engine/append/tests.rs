@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use super::*;
-use crate::engine::conformance::{Place, conformance};
+use crate::engine::conformance::{Medium, conformance};
 
 struct Directory(TempDir);
 
@@ -34,7 +34,7 @@ impl Directory {
     }
 }
 
-impl Place for Directory {
+impl Medium for Directory {
     type Opened = AppendEngine;
 
     fn empty() -> Directory {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::*;
-use crate::engine::conformance::{Place, conformance};
+use crate::engine::conformance::{Medium, conformance};
 
 struct Directory(TempDir);
 
@@ -32,7 +32,7 @@ impl Directory {
     }
 }
 
-impl Place for Directory {
+impl Medium for Directory {
     type Opened = FjallEngine;
 
     fn empty() -> Directory {

@@ -41,7 +41,7 @@ impl CatchUp {
         let is_long = change.is_some_and(|change| matches!(change.stage, Stage::Announced | Stage::Copying));
         let is_whole_due = is_waiting && (!is_long || is_turn(WHOLE_SECONDS));
         let is_asking_due = is_waiting && cluster.is_epoch_confirmed() && self.rounds.is_multiple_of(ASKING_SECONDS);
-        let may_spread = !is_whole_due && cx.store.is_busy(cluster);
+        let may_spread = !is_whole_due && cx.store.clients.is_busy(cluster);
         let mut peers = cluster.reachable_peers();
         peers.retain(|peer| {
             !cluster.is_quiet(*peer) && (is_far_due || cluster.distance_to(*peer) < Distance::OtherRegion)

@@ -54,7 +54,7 @@ impl CatchUp {
         if cx.store.failed.is_some() {
             self.peers.values_mut().for_each(|peer| peer.queue.clear());
         }
-        let is_busy = cx.store.is_busy(cluster);
+        let is_busy = cx.store.clients.is_busy(cluster);
         if !self.answers.is_due(now, is_busy) || self.peers.values().all(|peer| peer.queue.is_empty()) {
             return;
         }
@@ -107,7 +107,7 @@ impl CatchUp {
             caught.push(Caught {
                 partition,
                 part,
-                is_recovering: cx.store.is_recovering(partition),
+                is_recovering: cx.store.replica.is_recovering(partition),
             });
         }
         cx.outbox.send(

@@ -4,10 +4,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_causality::Instant;
+use annulus_coordinator::EventKind;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Testimony;
 use annulus_ring::{Group, NodeId};
 
+use super::STUCK;
+use crate::cluster::Cluster;
+use crate::outbox::Outbox;
 use crate::requester::TaskId;
 
 /// Something to acknowledge, or to continue, once it is durable.
@@ -61,16 +65,19 @@ pub(crate) struct Durable {
     has_unawaited: bool,
     /// Completions of applied writes, each with its batch.
     applied: VecDeque<(u64, Completion)>,
+    /// The batch that stores the incarnation. The node serves only once this batch is durable. Otherwise a crash could lose the
+    /// incarnation, and the next start could take it again and give the same dots to other writes.
+    incarnation_batch: u64,
     last_applied: u64,
     last_synced: u64,
     /// The first batch with writes or votes that is not durable yet, and the last one that is.
     first_written: Option<u64>,
     last_written: u64,
-    pub(super) syncing: bool,
+    syncing: bool,
     /// When the last sync was requested.
-    pub(crate) sync_began: Instant,
+    sync_began: Instant,
     /// How long the last two syncs took.
-    pub(super) sync_times: [Duration; 2],
+    sync_times: [Duration; 2],
     /// When the current batch began to collect.
     since: Option<Instant>,
     /// Smoothed number of completions per batch, times eight.
@@ -81,6 +88,18 @@ impl Durable {
     /// Queues `completion` until everything staged so far is durable.
     pub(crate) fn after_sync(&mut self, completion: Completion) {
         self.staged.push(completion);
+    }
+
+    /// Lets a task wait until what is staged is on this node's disk.
+    pub(crate) fn await_own_sync(
+        &mut self,
+        cluster: &Cluster,
+        outbox: &mut Outbox,
+        id: TaskId,
+        then: fn(TaskId) -> Completion,
+    ) {
+        outbox.record(EventKind::Sent, "sync", id, cluster.me().0);
+        self.after_sync(then(id));
     }
 
     /// A staged write does not wait for its sync.
@@ -101,6 +120,27 @@ impl Durable {
     /// Whether this batch survives power loss.
     pub(crate) fn has_synced(&self, batch: u64) -> bool {
         batch <= self.last_synced
+    }
+
+    /// This batch will store a new incarnation.
+    pub(in crate::data::store) fn begin_incarnation(&mut self, batch: u64) {
+        debug_assert!(batch > self.last_applied, "an incarnation is stored by a later batch");
+        self.incarnation_batch = batch;
+    }
+
+    /// Until then, a power loss could take the incarnation, and what an earlier process has written without a sync.
+    pub(crate) fn has_synced_start(&self) -> bool {
+        self.has_synced(self.incarnation_batch)
+    }
+
+    /// When the running sync was requested.
+    pub(super) fn syncing_since(&self) -> Option<Instant> {
+        self.syncing.then_some(self.sync_began)
+    }
+
+    /// How long a sync takes at present, up to [`STUCK`]. A single slow one does not count.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.sync_times.into_iter().fold(STUCK, Duration::min)
     }
 
     /// The last batch that survives power loss; 0 if nothing was synced since the start.
@@ -147,7 +187,7 @@ impl Durable {
 
     /// The staged batch was applied with this number, or nothing was staged. Returns the batch to sync up to, if a sync must
     /// begin.
-    pub(crate) fn on_applied(&mut self, batch: Option<u64>) -> Option<u64> {
+    pub(in crate::data::store) fn on_applied(&mut self, now: Instant, batch: Option<u64>) -> Option<u64> {
         if let Some(batch) = batch {
             assert!(
                 batch > self.last_applied,
@@ -160,12 +200,15 @@ impl Durable {
         let waits_for = self.last_applied;
         self.applied
             .extend(self.staged.drain(..).map(|completion| (waits_for, completion)));
-        let needed = self.last_synced < self.last_applied && !self.syncing;
-        self.syncing |= needed;
-        needed.then_some(self.last_applied)
+        if self.syncing || self.last_synced >= self.last_applied {
+            return None;
+        }
+        (self.syncing, self.sync_began) = (true, now);
+        Some(self.last_applied)
     }
 
-    pub(crate) fn on_written(&mut self, batch: u64) {
+    /// This batch has writes or votes.
+    pub(in crate::data::store) fn on_written(&mut self, batch: u64) {
         self.first_written.get_or_insert(batch);
     }
 
@@ -174,7 +217,9 @@ impl Durable {
         self.last_written
     }
 
-    pub(crate) fn on_synced(&mut self, batch: u64) {
+    /// The running sync has ended.
+    pub(crate) fn on_synced(&mut self, now: Instant, batch: u64) {
+        self.sync_times = [self.sync_times[1], now.saturating_duration_since(self.sync_began)];
         self.last_synced = self.last_synced.max(batch);
         self.syncing = false;
         if self.first_written.is_some_and(|first| first <= batch) {
@@ -184,7 +229,7 @@ impl Durable {
     }
 
     /// The next completion whose batch is durable.
-    pub(crate) fn next(&mut self) -> Option<Completion> {
+    pub(crate) fn next_completion(&mut self) -> Option<Completion> {
         let &(batch, _) = self.applied.front()?;
         if batch > self.last_synced && !planted(Mutant::AcknowledgeBeforeSync) {
             return None;
@@ -201,29 +246,29 @@ mod tests {
     fn a_completion_waits_for_a_sync_that_covers_it() {
         let mut durable = Durable::default();
         durable.after_sync(Completion::Write(1));
-        assert_eq!(durable.on_applied(Some(1)), Some(1));
+        assert_eq!(durable.on_applied(Instant::ZERO, Some(1)), Some(1));
         durable.after_sync(Completion::Write(2));
-        assert_eq!(durable.next(), None);
-        assert_eq!(durable.on_applied(Some(2)), None, "one sync at a time");
-        durable.on_synced(1);
-        assert_eq!(durable.next(), Some(Completion::Write(1)));
-        assert_eq!(durable.next(), None);
-        assert_eq!(durable.on_applied(None), Some(2));
-        durable.on_synced(2);
-        assert_eq!(durable.next(), Some(Completion::Write(2)));
+        assert_eq!(durable.next_completion(), None);
+        assert_eq!(durable.on_applied(Instant::ZERO, Some(2)), None, "one sync at a time");
+        durable.on_synced(Instant::ZERO, 1);
+        assert_eq!(durable.next_completion(), Some(Completion::Write(1)));
+        assert_eq!(durable.next_completion(), None);
+        assert_eq!(durable.on_applied(Instant::ZERO, None), Some(2));
+        durable.on_synced(Instant::ZERO, 2);
+        assert_eq!(durable.next_completion(), Some(Completion::Write(2)));
     }
 
     #[test]
     fn a_batch_applied_during_a_sync_gets_its_own_sync() {
         let mut durable = Durable::default();
         durable.after_sync(Completion::Write(1));
-        assert_eq!(durable.on_applied(Some(1)), Some(1));
+        assert_eq!(durable.on_applied(Instant::ZERO, Some(1)), Some(1));
         durable.after_sync(Completion::Write(2));
-        assert_eq!(durable.on_applied(Some(2)), None);
+        assert_eq!(durable.on_applied(Instant::ZERO, Some(2)), None);
         assert!(!durable.has_work(), "the running sync comes first");
-        durable.on_synced(1);
+        durable.on_synced(Instant::ZERO, 1);
         assert!(durable.has_work() && durable.is_due(Instant::ZERO));
-        assert_eq!(durable.on_applied(None), Some(2));
+        assert_eq!(durable.on_applied(Instant::ZERO, None), Some(2));
         assert!(!durable.has_work());
     }
 
@@ -241,12 +286,12 @@ mod tests {
     fn a_completion_without_writes_waits_for_earlier_batches() {
         let mut durable = Durable::default();
         durable.after_sync(Completion::Write(1));
-        assert_eq!(durable.on_applied(Some(7)), Some(7));
+        assert_eq!(durable.on_applied(Instant::ZERO, Some(7)), Some(7));
         durable.after_sync(Completion::Write(2));
-        assert_eq!(durable.on_applied(None), None);
-        assert_eq!(durable.next(), None);
-        durable.on_synced(7);
-        assert_eq!(durable.next(), Some(Completion::Write(1)));
-        assert_eq!(durable.next(), Some(Completion::Write(2)));
+        assert_eq!(durable.on_applied(Instant::ZERO, None), None);
+        assert_eq!(durable.next_completion(), None);
+        durable.on_synced(Instant::ZERO, 7);
+        assert_eq!(durable.next_completion(), Some(Completion::Write(1)));
+        assert_eq!(durable.next_completion(), Some(Completion::Write(2)));
     }
 }

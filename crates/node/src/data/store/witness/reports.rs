@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use annulus_coordinator::Place;
 use annulus_membership::Witnessed;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
+
+use crate::cluster::Cluster;
 
 /// Number of earlier incarnations to remember. Each peer reports only the last one that it saw.
 const MAX_INCARNATIONS: usize = 64;
@@ -18,14 +21,21 @@ pub(crate) struct Witness {
     last_batches: BTreeMap<u64, u64>,
     /// This node reports nothing until this batch is durable. The batch records that all partitions are recovering.
     silent_until: u64,
+    /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
+    history_from: u64,
 }
 
 impl Witness {
-    pub(crate) fn new(peers: BTreeMap<NodeId, Witnessed>, last_batches: BTreeMap<u64, u64>) -> Witness {
+    pub(crate) fn new(
+        peers: BTreeMap<NodeId, Witnessed>,
+        last_batches: BTreeMap<u64, u64>,
+        history_from: u64,
+    ) -> Witness {
         Witness {
             peers,
             last_batches,
             silent_until: 0,
+            history_from,
         }
     }
 
@@ -82,8 +92,35 @@ impl Witness {
     /// The node now recovers what the directory lacks, so `said` no longer contradicts it. Batch `from_batch` records that all
     /// partitions are recovering.
     pub(crate) fn accept(&mut self, said: Witnessed, from_batch: u64) {
+        debug_assert!(from_batch >= self.silent_until.max(1), "batches only increase");
         self.silent_until = from_batch;
         self.end_incarnation(said.incarnation, said.batch);
+    }
+
+    /// The log of earlier incarnations may be that of another directory.
+    pub(in crate::data::store) fn begin_history(&mut self, incarnation: u64) {
+        self.history_from = incarnation;
+    }
+
+    /// Whether the log of this data directory has ever reached this place. Reading the log shows whether the log still
+    /// has what follows.
+    pub(crate) fn knows_place(&self, cluster: &Cluster, place: Place) -> bool {
+        let ended = self.last_batches.get(&place.incarnation);
+        place.incarnation >= self.history_from
+            && (place.incarnation == cluster.incarnation()
+                || ended.is_some_and(|last| place.batch <= last.saturating_add(1)))
+    }
+
+    /// Whether a reader at this place has seen more of this node's log than its disk has.
+    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: Place) -> bool {
+        let seen = Witnessed {
+            incarnation: place.incarnation,
+            batch: place.batch.saturating_sub(1),
+        };
+        // A place from before that belongs to another directory, or peers have told this one that it is outdated.
+        let first = self.last_batches.keys().next();
+        first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
+            && self.contradicts(cluster.incarnation(), seen)
     }
 }
 
@@ -97,7 +134,7 @@ mod tests {
 
     #[test]
     fn an_old_directory_is_detected_even_after_it_has_written_more() {
-        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new());
+        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new(), 0);
         witness.end_incarnation(5, 500);
         witness.end_incarnation(9, 2_000);
         assert!(!witness.contradicts(10, said(5, 500)));
@@ -122,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_new_incarnation_without_writes_does_not_replace_the_last_report() {
-        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new());
+        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new(), 0);
         assert!(witness.update_peer(NodeId(1), said(5, 1_000)));
         assert!(!witness.update_peer(NodeId(1), said(9, 0)));
         assert_eq!(witness.of_peer(NodeId(1)), Some(said(5, 1_000)));
