@@ -260,6 +260,7 @@ impl Feeds {
     fn concerned(&mut self, cluster: &Cluster, store: &Store) -> Vec<Asker> {
         let end = store.replica.log_end();
         let from = std::mem::replace(&mut self.looked_to, end);
+        debug_assert!(from <= end, "the log only grows");
         let changed = store.replica.changed_scopes(from).ok().flatten();
         let mut concerned = Vec::new();
         for (asker, Waiting { pull, .. }) in &mut self.waiting {
@@ -286,11 +287,13 @@ impl Feeds {
         }
         self.deadlines.insert((waiting.deadline, asker));
         self.waiting.insert(asker, waiting);
+        debug_assert!(self.waiting.len() <= MAX_WAITING, "further requests are refused");
     }
 
     fn take(&mut self, asker: Asker) -> Option<(Asker, Waiting)> {
         let waiting = self.waiting.remove(&asker)?;
-        self.deadlines.remove(&(waiting.deadline, asker));
+        let had_deadline = self.deadlines.remove(&(waiting.deadline, asker));
+        debug_assert!(had_deadline, "each waiting request has a deadline");
         Some((asker, waiting))
     }
 

@@ -55,6 +55,7 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
     };
     if options.reads_both_rings {
         for owner in cluster.owners_of_other_rings(partition) {
+            debug_assert!(!who.owners.contains(&owner), "no owner counts twice");
             who.owners.push(owner);
             who.reachable.push(can_take_part(
                 cluster,
@@ -209,6 +210,8 @@ impl RequestNodes {
     }
 
     pub(super) fn as_participants(&self) -> Participants<'_> {
+        debug_assert_eq!(self.owners.len(), self.reachable.len(), "one flag for each owner");
+        debug_assert!(!self.fallbacks.contains(&self.me), "no node counts twice");
         Participants {
             me: self.me,
             owners: &self.owners,

@@ -227,6 +227,7 @@ impl Store {
                 return Commit::Failed;
             }
         };
+        debug_assert!(batch.is_some() || !has_writes, "writes always make a batch");
         if let Some(batch) = batch.filter(|_| has_writes || self.durable.has_staged_votes()) {
             self.durable.on_written(batch);
         }
@@ -234,7 +235,7 @@ impl Store {
             outbox.record(EventKind::Sync, "begun", batch, 0);
             outbox.push(Effect::Sync { batch });
         }
-        let has_writes = has_writes && batch.is_some();
+
         Commit::Applied { has_writes }
     }
 }

@@ -28,6 +28,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         mut gaps_end,
         is_continued,
     } = std::mem::take(&mut work.sources);
+    debug_assert!(asked.keys().eq(answers.keys()), "a page needs each source's answer");
     let is_first = work.position.is_none();
     let in_snapshot = asked.values().any(|from| matches!(from, PullFrom::Keys(_)));
     let next_key: Option<Bytes> = answers.values().filter_map(|answer| answer.next_key.clone()).min();

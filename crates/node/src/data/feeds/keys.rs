@@ -29,6 +29,7 @@ pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Res
         cx.store.on_unreadable(cx.outbox, "changes", &error);
         Refusal::Damaged
     })?;
+    debug_assert!(page.keys.is_sorted(), "a snapshot is in the order of keys");
     let mut pulled = empty_pull(place_in_log(cluster, cx.store.replica.log_end()));
     pulled.next_key = page.resume.map(|key| key.bytes().clone());
     // A hint may have a write that no owner has.

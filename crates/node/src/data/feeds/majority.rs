@@ -83,6 +83,7 @@ impl Majorities {
         if planted(Mutant::PointWithoutMajority) {
             return Some(Duration::ZERO);
         }
+        debug_assert_eq!(self.epoch, cluster.epoch(), "probes count only in their epoch");
         let until = self
             .placements
             .get(&placement)?

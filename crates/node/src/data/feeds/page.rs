@@ -149,6 +149,7 @@ impl DataPath {
             && work.wait_until <= wait_until
             && ((work.sources.asked.is_empty() && work.committed.is_none()) || !needs_present)
         {
+            debug_assert!(work.request == request, "only equal requests share a page");
             return work.also.push((requester, wait_until));
         }
         let begins_at = self.feeds.delayed.remove(&request);
@@ -260,6 +261,8 @@ impl DataPath {
         if !work.awaits(from) {
             return self.keep_page(task.deadline, task);
         }
+        debug_assert!(work.sources.asked.contains_key(&from), "only sources are awaited");
+        debug_assert!(!work.answers.contains_key(&from), "a source answers once");
         let mut ends_the_wait = true;
         match result {
             Ok(pulled) if !pulled.gaps.is_empty() => {

@@ -343,6 +343,7 @@ impl CatchUp {
         let mut bytes = 0;
         let co_owner = self.peers.entry(to).or_default();
         for partition in partitions {
+            debug_assert!(self.shared.contains(to, partition), "only co-owners get a clock");
             let clock = store.replica.clock(partition).clone();
             let contents = store.replica.contents_hash(partition);
             let state = state_hash(store.replica.clock_hash(partition), contents);
@@ -481,6 +482,7 @@ impl CatchUp {
         partition: PartitionId,
         clock: CausalContext,
     ) {
+        debug_assert!(self.shared.contains(peer, partition), "only co-owners' clocks count");
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
         let co_owner = self.peers.entry(peer).or_default();
@@ -532,6 +534,7 @@ impl CatchUp {
         let everywhere = clock.difference(&lacking);
         store.replica.release_log(partition, &everywhere);
         let left = store.replica.log_length(partition);
+        debug_assert!(left <= log, "a release adds no entry");
         self.released.insert(partition, (state, left));
     }
 }

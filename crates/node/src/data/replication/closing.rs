@@ -304,6 +304,7 @@ impl Closing {
     /// ballot.
     fn decide(&mut self, cx: &mut Context<'_>, requests: &Requests, hashes: &Hashes, asked: BTreeSet<NodeId>) {
         let cluster = cx.cluster;
+        debug_assert!(asked.contains(&cluster.me()), "a node counts in its own ballot");
         if hashes.is_empty() {
             self.ballot = Ballot::Over {
                 epoch: cluster.epoch(),
@@ -387,6 +388,7 @@ fn dots_before(cluster: &Cluster, store: &Store, node: NodeId, below: u64) -> Ve
 }
 
 fn close(cx: &mut Context<'_>, node: NodeId, below: u64, partitions: Vec<PartitionId>) {
+    debug_assert!(cx.store.frozen.covers(node, below), "freezing comes before closing");
     let closed = CausalContext::closed_below(node.0, below);
     for partition in partitions {
         // An unconfirmed partition may have lost writes since it was counted. It gets the closed span from a co-owner's
@@ -412,6 +414,7 @@ pub(super) fn adopt_closed(
     let is_equal = store.replica.contents_hash(partition) == contents || planted(Mutant::ClosedWithoutRegion);
     if is_equal && store.has_complete_clock(cluster, partition) && theirs.spans().any(|span| span.is_closed()) {
         let closed = closed_and_finished(cluster, theirs);
+        debug_assert!(!closes_too_much(cluster, &closed), "a running incarnation stays open");
         store.replica.close(partition, &closed);
     }
 }

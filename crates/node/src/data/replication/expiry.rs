@@ -153,6 +153,7 @@ fn margin(cluster: &Cluster) -> u64 {
 
 /// Deletes the versions that expired at least `ago` milliseconds ago. Returns how many bytes were read.
 fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &RequestNodes) -> usize {
+    debug_assert!(is_first(who), "only the first live owner deletes");
     let cluster = cx.cluster;
     let address = &expiring.address;
     let known = match cx.store.replica.read(address) {

@@ -142,6 +142,7 @@ impl Handoff {
 
     /// Offers the hints after the last offered one. If there are none, the next round starts again from the first hint.
     fn offer_hints(&mut self, cx: &mut Context<'_>, owner: NodeId) {
+        debug_assert_ne!(owner, cx.cluster.me(), "a node stores its own hints itself");
         let last = self.deliveries.get(&owner).map_or(0, |delivery| delivery.last);
         let hints = match cx.store.replica.hints(owner, last, WINDOW) {
             Ok(hints) => hints,
@@ -158,9 +159,11 @@ impl Handoff {
         }
         let delivery = self.deliveries.entry(owner).or_default();
         delivery.progress = cx.cluster.now();
+        debug_assert!(delivery.sent.is_empty(), "the owner sets the pace");
         let (mut last, mut bytes, mut offers) = (last, 0, Vec::new());
         for hint in hints.into_iter().take(MAX_OFFERS) {
             let (sequence, partition) = (hint.sequence, hint.address.partition);
+            debug_assert!(sequence > last, "hints are offered in order");
             last = sequence;
             if !cx.cluster.takes_hints(owner, partition) {
                 let hint = OverdueHint {
@@ -352,8 +355,10 @@ fn reassign_hint(cx: &mut Context<'_>, hint: OverdueHint) -> Option<usize> {
         partition,
     } = hint;
     let recipients = new_recipients(cluster, partition, owner)?;
+    debug_assert!(!recipients.contains(&owner), "the copies must outlive this hint");
     let stored = cx.store.replica.hints(owner, sequence.saturating_sub(1), 0).ok()?;
     let stored = stored.into_iter().find(|stored| stored.sequence == sequence)?;
+    debug_assert_eq!(stored.address.partition, partition, "a hint goes to its key's owners");
     let values = stored.object.versions().iter().map(|(_, version)| version.value.len());
     let bytes = values.sum();
     let deadline = hint_deadline(cluster);

@@ -48,6 +48,7 @@ impl Pace {
 
     /// A step was done. The next one begins after at least `pause`.
     pub(super) fn rest(&mut self, now: Instant, pause: Duration) {
+        debug_assert!(self.began.is_none(), "a step begins only when it is due");
         self.began = Some(now);
         self.next_step = now + pause;
     }

@@ -100,6 +100,7 @@ impl Scrub {
             self.next_pass = now + cluster.settings().scrub_interval;
         }
         let rate = self.rate_after(cx, scrubbed.bytes);
+        debug_assert!(rate > 0.0, "a scrub that has begun must end");
         self.at = scrubbed.next;
         self.is_urgent &= scrubbed.next.is_some();
         self.pace

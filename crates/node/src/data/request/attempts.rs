@@ -28,6 +28,10 @@ impl Attempts {
     /// Adds an attempt at `node` and returns its number.
     pub(crate) fn add(&mut self, node: NodeId) -> u32 {
         self.last_number += 1;
+        debug_assert!(
+            self.pending.iter().all(|earlier| earlier.number < self.last_number),
+            "an answer names one attempt"
+        );
         self.pending.push(Attempt {
             node,
             number: self.last_number,

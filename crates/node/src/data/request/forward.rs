@@ -201,6 +201,7 @@ impl Requests {
             counted,
             deadline,
         } = forward;
+        debug_assert!(identity.is_none() || request.operation.writes(), "a read has no dot");
         candidates.reverse();
         let work = ForwardWork {
             declared: cx.catalog.declared_version(&request.bucket),
@@ -241,6 +242,8 @@ impl Requests {
             return self.tasks.keep(task);
         };
         index.map(|index| work.candidates.remove(index));
+        let was_asked = || work.attempts.have_lost(next) || work.attempts.awaits(next);
+        debug_assert!(!may_only_ask_again || was_asked(), "an operation is begun once");
         let attempt = work.attempts.add(next);
         if next == cluster.me() {
             let request = work.request.clone();
@@ -389,6 +392,7 @@ impl Requests {
     ) {
         let can_follow = cx.store.stamps.observe(cx.cluster, latest).is_ok();
         let work = &mut task.work;
+        debug_assert!(work.deletes() || work.attempts.are_resolved(), "a value has one dot");
         if work.deletes() && !can_follow {
             let failure = work.unreachable();
             return self.end_forward(cx, task, Err(failure));

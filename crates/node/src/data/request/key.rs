@@ -91,6 +91,7 @@ impl Requests {
         {
             ask_majority(cluster, address.partition, options, &mut request.options);
             options = resolve_options(cluster, &config, &request.options, address.partition, cluster.me())?;
+            debug_assert!(options.has_majority(cluster, address.partition), "conditions meet");
         }
         check_operation(&request, options.policy)?;
         let stores = Stores::by(&request.operation);
@@ -231,6 +232,8 @@ impl Requests {
             address,
             options,
         } = resolved;
+        debug_assert!(!address.partition.placement.is_strong(), "strong keys have a leader");
+        debug_assert!(forwarded.is_none() || request.operation.writes(), "a read has no dot");
         let serves = match request.operation {
             Operation::Get => !cx.store.replica.is_recovering(address.partition),
             _ => cx

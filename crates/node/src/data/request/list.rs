@@ -90,6 +90,7 @@ impl Behaviour for Task<ListWork> {
                 requests.reply(cx, self.requester, Err(Failure::NotReady { reason }));
             }
             Ok(Answer::Found(found)) => {
+                debug_assert!(work.reading > 0, "each disputed key is answered once");
                 work.reading = work.reading.saturating_sub(1);
                 if let Some((_, listed)) = work.keys.get_mut(place) {
                     *listed = Some(!found.versions.is_empty());
@@ -494,6 +495,7 @@ fn cover(
 
 /// Merges the parts into the page's possible keys. Returns those that must be read, because some of the asked owners lack them.
 fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
+    debug_assert!(work.keys.is_empty(), "the parts of a page are merged once");
     let parts = std::mem::take(&mut work.parts);
     let placement = cx.catalog.bucket_config(cx.cluster, &work.request.bucket).placement;
     work.cut = parts.values().filter_map(|(_, resume)| resume.clone()).min();
@@ -533,6 +535,7 @@ fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
 }
 
 fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
+    debug_assert_eq!(work.reading, 0, "a page waits for its disputed keys");
     let limit = work.request.limit;
     let mut listed = std::mem::take(&mut work.keys).into_iter();
     let keys: Vec<Key> = listed
@@ -541,6 +544,7 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
         .map(|(key, _)| key)
         .take(limit)
         .collect();
+    debug_assert!(keys.is_sorted(), "a page is in the order of keys");
     // The next page starts at the first key that did not fit, or else where the parts stopped.
     let next = listed
         .next()
@@ -585,6 +589,7 @@ pub(crate) fn set_cover(
                 .max_by_key(|(node, partitions)| worth(**node, gain(partitions)))
                 .map(|(&node, _)| node)
         });
+        debug_assert!(best.is_some(), "the nodes together cover all needs");
         let Some(best) = best else { break };
         for index in covers.remove(&best).unwrap_or_default() {
             needs[index as usize] = needs[index as usize].saturating_sub(1);

@@ -240,6 +240,7 @@ impl Requests {
             seen,
             then,
         } = read;
+        debug_assert!(options.least <= options.r, "a read asks as many as its session needs");
         let who = readers(cx, &address, &options);
         let known = known_here(cx, &address, &who);
         // A read before a write is not refused: an earlier attempt may have stored that write.
@@ -339,6 +340,7 @@ impl Requests {
             }
         }
         if work.round.is_over() && verdict != ReadVerdict::Behind {
+            debug_assert!(task.replied, "a read is answered before it ends");
             let stale = work.round.stale();
             if !stale.is_empty() {
                 let (address, merged) = (work.address.clone(), work.round.merged().clone());
@@ -362,6 +364,7 @@ impl Requests {
     }
 
     fn finish_read(&mut self, cx: &mut Context<'_>, requester: Requester, work: &mut ReadWork, verdict: ReadVerdict) {
+        debug_assert_ne!(verdict, ReadVerdict::Behind, "a session waits for what it has seen");
         let answered = work.round.quorum().answered();
         let failure = Failure::QuorumUnreachable {
             required: work.options.r,
@@ -527,6 +530,7 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
             ReadStep::AskWhole { owner } => (owner, Omit::Nothing),
             ReadStep::AskHints { fallback } => (fallback, Omit::Nothing),
         };
+        debug_assert_ne!(to, cluster.me(), "a coordinator reads its own copy directly");
         let r = required_near(cluster, to, work.address.partition, &work.options);
         let asks = match work.options.reads {
             _ if matches!(step, ReadStep::AskHints { .. }) => Asks::Hints,

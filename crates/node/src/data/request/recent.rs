@@ -41,7 +41,8 @@ struct ReplySpan {
 
 impl RecentForwards {
     pub(super) fn begin(&mut self, id: RequestId) {
-        self.requests.insert(id, None);
+        let earlier = self.requests.insert(id, None);
+        debug_assert!(earlier.is_none(), "a forwarded request is begun once");
     }
 
     /// Does nothing unless the request is running.
@@ -64,7 +65,8 @@ impl RecentForwards {
         let Some((id, length)) = self.done.pop_front() else {
             return;
         };
-        self.requests.remove(&id);
+        let start = self.requests.remove(&id).flatten().map(|span| span.start);
+        debug_assert_eq!(start, Some(self.forgotten_bytes), "replies are forgotten in order");
         self.replies.drain(..length);
         self.forgotten_bytes += length as u64;
         if self.replies.capacity() / 4 > self.replies.len() {
@@ -85,7 +87,8 @@ impl RecentForwards {
     }
 
     pub(super) fn refuse(&mut self, id: RequestId, attempt: u32) {
-        self.refused.insert((id, attempt));
+        let is_new = self.refused.insert((id, attempt));
+        debug_assert!(is_new, "a repeated attempt is recognised before this");
         self.refused_in_order.push_back((id, attempt));
         if self.refused_in_order.len() > MAX_REMEMBERED
             && let Some(oldest) = self.refused_in_order.pop_front()

@@ -114,6 +114,7 @@ fn write_for_owners(cluster: &Cluster, task: &Task<WriteWork>, deadline: Instant
 }
 
 fn whole_write(cluster: &Cluster, task: &Task<WriteWork>, deadline: Instant, to: NodeId) -> PeerWrite {
+    debug_assert_ne!(to, cluster.me(), "a coordinator stores its own copy directly");
     PeerWrite {
         request: task.id,
         deadline: cluster.deadline_for_peer(to, deadline),

@@ -129,6 +129,7 @@ impl Requests {
         transaction: Transaction,
         form: Form,
     ) -> Result<(), Failure> {
+        debug_assert!(placement.is_strong(), "only strong buckets have leaders");
         let cluster = cx.cluster;
         cluster.formed()?;
         if transaction.writes() {
@@ -381,6 +382,7 @@ fn answer_of(cx: &Context<'_>, work: &StrongWork, mut transacted: Transacted) ->
     }
     let n = u8::try_from(cx.cluster.owners_of_group(work.group).len()).unwrap_or(u8::MAX);
     let answered = if work.form == Form::StaleKey { 1 } else { n / 2 + 1 };
+    debug_assert_eq!(transacted.results.len(), 1, "a request for a key has one line");
     let result = transacted.results.pop();
     if work.transaction.lines[0].action != Action::Get {
         return Answer::Written(Written {

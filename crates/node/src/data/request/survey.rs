@@ -148,6 +148,7 @@ impl Requests {
         };
         let work = &mut task.work;
         if let Some((_, groups, _)) = work.asked.remove(&attempt).filter(|(node, ..)| *node == from) {
+            debug_assert!(groups.iter().all(|index| work.open.contains(index)), "one answer each");
             match told {
                 Told::Page(page) => {
                     work.keys.extend(page.keys);

@@ -194,6 +194,7 @@ impl Requests {
         options: &ResolvedOptions,
     ) -> Result<(), Failure> {
         let WritePlan { who, round, steps } = plan;
+        debug_assert_ne!(round.verdict(), Verdict::Unreachable, "a hopeless write is refused");
         let id = self.begin_task(cx.outbox, requester, "write");
         if who.is_owner() {
             store_own(cx, &write)?;
@@ -284,6 +285,7 @@ impl Requests {
                 _ => self.reply(cx, task.requester, Ok(written(cx.cluster, work))),
             }
         }
+        debug_assert!(task.replied || !work.round.is_over(), "each write is answered");
         if !work.round.is_over() {
             self.tasks.keep(task);
         }
@@ -450,6 +452,7 @@ fn new_delta(
     };
     dots.insert(dot);
     let object = known.write(dot, version, context.as_ref(), policy).fill(&dots);
+    debug_assert!(object.versions().len() <= known.versions().len() + 1, "one new value");
     let mut seen = context.unwrap_or_else(|| known.context().clone());
     if policy == ConflictPolicy::LastWriteWins {
         seen.extend(known.dots());
@@ -592,6 +595,7 @@ fn check_siblings(known: &Object, new: &Version, replaced: &CausalContext, limit
 
 /// Call this only once, because it takes the token.
 fn written(cluster: &Cluster, work: &mut WriteWork) -> Answer {
+    debug_assert_eq!(work.round.verdict(), Verdict::Met, "success needs the quorum");
     if let Some(effect) = work.write.merged {
         return Answer::Merged(effect);
     }

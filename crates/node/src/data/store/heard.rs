@@ -89,6 +89,7 @@ impl HeardClocks {
         partition: PartitionId,
         ours: &CausalContext,
     ) -> Option<CausalContext> {
+        debug_assert!(!owners.is_empty(), "a region is listed only if it has owners");
         let in_none = |clocks: &Clocks| {
             let mut theirs = owners.iter().filter_map(|owner| clocks.get(owner)?.get(&partition));
             let mut lacking = ours.difference(&theirs.next()?.clock);

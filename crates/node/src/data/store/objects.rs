@@ -138,6 +138,7 @@ impl Store {
         dots: &CausalContext,
         object: Object,
     ) -> Result<(), HintError> {
+        debug_assert!(!address.partition.placement.is_strong(), "groups have no hints");
         self.replica
             .hint(owner, address, dots, object, hint_deadline(cluster))?;
         self.has_own_hints |= owner == cluster.me();

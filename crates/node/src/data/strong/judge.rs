@@ -52,6 +52,7 @@ impl Judge<'_> {
     /// `stored` has the key of each line.
     pub(super) fn judge(&self, transaction: Transaction, stored: &[Stored]) -> Verdict {
         let Transaction { bucket, lines, .. } = transaction;
+        debug_assert_eq!(lines.len(), stored.len(), "each line is judged by its own key");
         let present = |stored: &'_ Stored| match stored {
             Stored::Live(dot, version) => Some((*dot, version.clone())),
             Stored::Nothing | Stored::Due => None,
@@ -175,6 +176,7 @@ impl Judge<'_> {
     }
 
     fn stamped(&self, mut version: Version) -> Version {
+        debug_assert_ne!(self.revision, 0, "each strong value has a revision");
         version.revision = NonZeroU64::new(self.revision);
         version
     }

@@ -27,6 +27,7 @@ pub(super) struct Timer {
 impl Timer {
     /// The timer for now. `revision` is the last one that was given.
     pub(super) fn follow(before: Option<Timer>, now: Now, revision: u64) -> Timer {
+        debug_assert!(before.is_none_or(|timer| timer.revision <= revision), "revisions rise");
         let offset = i64::try_from(now.wall_millis).unwrap_or(i64::MAX) - millis(now.monotonic);
         match before {
             Some(timer) if timer.offset.abs_diff(offset) <= MAX_CLOCK_STEP => timer,
@@ -46,6 +47,7 @@ impl Timer {
 
     /// When a value may end. `None` if it has no `ttl`. `jump` is how far the clock has jumped ahead since the write.
     pub(super) fn end_of(self, version: &Version, jump: i64) -> Option<Instant> {
+        debug_assert!(self.least_offset <= self.offset, "a jump ahead must end nothing");
         // The time of the write was rounded down.
         let expires = version.expires?.saturating_add(1);
         let when = |offset: i64| {

@@ -36,6 +36,7 @@ pub(super) fn put_state(store: &mut Store, group: Group, held: &Held) {
         commit,
         ..
     } = *state;
+    debug_assert!([dropped.index, applied, commit, state.last].is_sorted(), "must load");
     let mut rest = Vec::with_capacity(192);
     for number in [id, term, vote, dropped.term, dropped.index, applied, commit, state.last] {
         put_varint(&mut rest, number);

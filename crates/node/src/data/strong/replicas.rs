@@ -165,6 +165,7 @@ impl Groups {
             if cluster.holds_group(group) {
                 let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);
                 self.held.entry(group).or_insert_with(empty);
+                debug_assert_eq!(self.held[&group].generation, founding.generation, "old replicas end");
             } else if self.held.contains_key(&group) && !cx.store.is_given_up {
                 self.remove(cx.store, group);
             }
@@ -244,6 +245,7 @@ impl Groups {
             self.end_leading(group);
             self.end_writers(group);
         }
+        debug_assert!(self.surveys.is_empty(), "a survey ends with its leaders");
         self.held.clear();
     }
 }

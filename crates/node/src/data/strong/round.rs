@@ -234,6 +234,8 @@ impl Groups {
             while let Some((_, sequence)) = held.sequences.pop_front_if(|(index, _)| *index <= dropped) {
                 cx.store.replica.delete_entry(group, sequence);
             }
+            let entries = held.replica.last().index - dropped;
+            debug_assert_eq!(held.sequences.len() as u64, entries, "the whole log is stored");
             records::put_state(cx.store, group, held);
         }
         if held.lead.is_some() && (has_changed || has_read) {
@@ -318,6 +320,7 @@ impl Held {
         }
         for (index, entry) in ready.appended.drain(..) {
             *last_sequence += 1;
+            debug_assert!(self.sequences.back().is_none_or(|last| last.0 + 1 == index), "no gaps");
             self.sequences.push_back((index, *last_sequence));
             let entry = GroupEntry {
                 index,

@@ -128,6 +128,7 @@ impl Lead {
         let data = writes.to_bytes();
         let bytes = data.len();
         let entry = replica.propose(data)?;
+        debug_assert!(self.proposed_bytes > 0 || self.proposed.is_empty(), "applied writes go");
         self.proposed_bytes += bytes;
         self.has_reign |= !writes.writes.is_empty();
         self.tip = Some(writes.after.clone());
@@ -230,6 +231,7 @@ impl Serving<'_> {
 
     /// `remembered` is how the size of the remembered answers changes.
     pub(super) fn propose(&mut self, cx: &Context<'_>, writes: Vec<KeyWrite>, remembered: i64) -> Option<Point> {
+        debug_assert!(!writes.is_empty(), "a reign begins with a write");
         let revision = self.next_revision(cx);
         let before = if self.lead.has_reign {
             self.tip.clone()
@@ -474,6 +476,7 @@ impl Groups {
         if planted(Mutant::AnsweredBeforeCommit) {
             return Err(Box::new(told));
         }
+        debug_assert!(held.writers.back().is_none_or(|last| last.entry < entry), "in order");
         held.writers.push_back(Waiter {
             asker,
             deadline,
@@ -579,6 +582,7 @@ impl Groups {
 
 impl Survey {
     fn answer(&self, cx: &mut Context<'_>) -> Told {
+        debug_assert!(self.groups.is_sorted(), "the search needs sorted groups");
         if !self
             .groups
             .iter()

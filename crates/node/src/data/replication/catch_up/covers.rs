@@ -70,6 +70,7 @@ impl Covers {
 
     /// The same for many partitions, in ascending order. This runs for all partitions each second, so it avoids a search for each.
     pub(super) fn cover_all(&mut self, store: &Store, partitions: &[PartitionId]) {
+        debug_assert!(partitions.is_sorted(), "one pass must meet all partitions");
         let (Some(place), Some(first)) = (self.end, partitions.first()) else {
             return;
         };

@@ -66,6 +66,7 @@ impl CatchUp {
             };
             self.next_request += 1;
             let request = self.next_request;
+            debug_assert!(co_owner.pending.len() < MAX_QUEUED, "a peer drops further requests");
             co_owner
                 .pending
                 .insert(request, PendingRequest { deadline, partitions });
@@ -92,6 +93,7 @@ impl CatchUp {
     /// What to request of a partition. If it has to be streamed, the stream from this peer begins or goes on.
     fn prepare_want(&mut self, store: &mut Store, partition: PartitionId, peer: NodeId) -> Want {
         let wanted = self.wanted(peer, partition);
+        debug_assert!(wanted.is_some(), "only wanted partitions are requested");
         let stream = wanted.is_some_and(Wanted::is_streamed).then(|| {
             self.streams.insert(partition, peer);
             if self.begun_from.insert(partition, peer) != Some(peer) {

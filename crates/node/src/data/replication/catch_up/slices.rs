@@ -21,6 +21,7 @@ impl Slices {
     /// Plans the comparison with a peer that shares so many partitions. `turn` is from 0 to 1, and keeps the steps of different peers apart.
     /// Returns false if one step is enough.
     pub(super) fn plan(&mut self, now: Instant, peer: NodeId, turn: f64, shared: usize, all: Partitions) -> bool {
+        debug_assert!((0.0..1.0).contains(&turn), "all slices lie within the second");
         let count = (shared / PARTITIONS_PER_SLICE).min(MAX_SLICES) as u32;
         if count < 2 {
             return false;

@@ -121,6 +121,7 @@ impl CatchUp {
 
     /// `left` is the space that is left in the page.
     fn supply(&mut self, cx: &mut Context<'_>, want: &Want, left: &mut usize) -> CaughtPart {
+        debug_assert!(*left > 0, "a full page takes no further partition");
         let partition = want.partition;
         let part = match &want.stream {
             None => cx

@@ -76,13 +76,15 @@ impl Wants {
 
     pub(super) fn insert(&mut self, partition: PartitionId, wanted: Wanted) {
         self.remove(partition);
+        debug_assert!(!self.begun.contains(&partition), "only wanted streams have begun");
         self.by_due[wanted.queue(false)].insert((wanted.due, partition));
         self.by_partition.insert(partition, wanted);
     }
 
     pub(super) fn remove(&mut self, partition: PartitionId) {
         if let Some(wanted) = self.by_partition.remove(&partition) {
-            self.by_due[wanted.queue(self.begun.remove(&partition))].remove(&(wanted.due, partition));
+            let was_queued = self.by_due[wanted.queue(self.begun.remove(&partition))].remove(&(wanted.due, partition));
+            debug_assert!(was_queued, "each wanted partition is in its queue");
         }
     }
 
@@ -98,7 +100,8 @@ impl Wants {
     fn update(&mut self, partition: PartitionId, change: impl FnOnce(&mut Wanted)) {
         if let Some(wanted) = self.by_partition.get_mut(&partition) {
             let has_begun = self.begun.contains(&partition);
-            self.by_due[wanted.queue(has_begun)].remove(&(wanted.due, partition));
+            let was_queued = self.by_due[wanted.queue(has_begun)].remove(&(wanted.due, partition));
+            debug_assert!(was_queued, "each wanted partition is in its queue");
             change(wanted);
             self.by_due[wanted.queue(has_begun)].insert((wanted.due, partition));
         }

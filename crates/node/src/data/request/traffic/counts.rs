@@ -121,6 +121,7 @@ impl Days {
         };
         let counts = self.buckets.entry(asked.bucket).or_default();
         counts.today = counts.today.and(new);
+        debug_assert!(self.buckets.len() <= MAX_BUCKETS, "clients cannot fill the memory");
     }
 
     fn forget_half(&mut self) {
