@@ -46,7 +46,7 @@ use self::heard::HeardClocks;
 use self::hint_timer::HintTimer;
 use self::last_copies::UncheckedCopies;
 use self::late::LatePeers;
-use self::losses::{KnownLosses, Loss};
+use self::losses::KnownLosses;
 use self::records::Remembered;
 use self::region_lag::RegionLags;
 use self::staleness::Gaps;
@@ -125,11 +125,8 @@ impl Store {
             mut witness,
             gap_since_ms,
             is_whole,
-        } = Remembered::load(&replica)?;
+        } = Remembered::load(&replica, cluster)?;
         replica.set_log_limit(cluster.settings().max_log_entries);
-        if cluster.waits_after_restore() {
-            replica.mark_hints_outdated();
-        }
         witness.end_incarnation(last_incarnation, replica.last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
         let is_member = cluster
@@ -173,7 +170,7 @@ impl Store {
         store.retain_history(cluster, catalog);
         if store.replica.is_any_recovering() {
             // The replica may have found damage while it was opened.
-            store.losses_mut().note(Loss::Certain);
+            store.note_own_loss(cluster);
         }
         store
             .confirmation

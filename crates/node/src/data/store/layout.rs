@@ -6,7 +6,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Dividing, NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::LayoutError;
 
-use crate::cluster::{Cluster, records};
+use crate::cluster::Cluster;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
 
@@ -74,9 +74,7 @@ impl Store {
         let defined = topology.defined_since(before);
         let takes_back = is_undone(topology) && !is_undone(before) && !planted(Mutant::NothingTakenBack);
         if is_left_behind(before, topology, cluster.me()) {
-            records::put_given_up(&mut self.replica);
-            self.is_given_up = true;
-            return;
+            return self.give_up();
         }
         let held = cluster.held();
         let takes_over = |partition: &PartitionId| {
@@ -101,6 +99,8 @@ impl Store {
             } else if writes_begin && !cluster.owns(partition) && !planted(Mutant::GainedTrusted) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
                 self.confirmation.unconfirm(cluster, partition);
+            } else if has_new_sources && self.is_intact_owner(cluster, partition) {
+                self.confirmation.take_back(cluster, partition);
             } else if has_new_sources {
                 self.confirmation.unconfirm(cluster, partition);
             } else if takes_back && cluster.owns(partition) {
@@ -113,6 +113,21 @@ impl Store {
                 self.confirmation.take_back(cluster, partition);
             }
         }
+    }
+
+    /// Whether this node owns a partition in which no quorum can have consisted of lost owners alone. Reads then need nothing from other rings.
+    fn is_intact_owner(&self, cluster: &Cluster, partition: PartitionId) -> bool {
+        let Some(topology) = cluster.topology() else {
+            return false;
+        };
+        let owners = topology.preference_list(partition).owners;
+        let lost = owners.iter().filter(|owner| topology.is_lost(**owner)).count();
+        let most = if cluster.is_regional(partition.placement) {
+            0
+        } else {
+            owners.len().saturating_sub(1) / 2
+        };
+        owners.contains(&cluster.me()) && lost <= most && !self.replica.is_recovering(partition)
     }
 
     /// A node that returns with old data may have writes that a group has given up when it was founded again. They must not come back.
