@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, NodeId, Partitions, Placement};
 use annulus_storage::engine::{Batch, Space, memory::MemoryEngine};
-use annulus_storage::{Engine, Replica};
+use annulus_storage::{Engine, Replica, scrub};
 use libfuzzer_sys::fuzz_target;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -70,8 +70,8 @@ fuzz_target!(|data: &[u8]| {
     let Ok(replica) = Replica::open(engine, partitions()) else {
         return;
     };
-    let _ = replica.scrub(None, usize::MAX);
-    let _ = replica.log_since(0, &mut |_| ControlFlow::Continue(()));
-    let _ = replica.hints(NodeId(2), 0, usize::MAX);
+    let _ = scrub::step(&replica, None, usize::MAX);
+    let _ = replica.changes().visit_batches(0, &mut |_| ControlFlow::Continue(()));
+    let _ = replica.hints().after(NodeId(2), 0, usize::MAX);
     (0..3).for_each(|number| drop(replica.read(&address(number))));
 });

@@ -64,7 +64,7 @@ impl Node {
     pub fn open(settings: Settings, mut replica: Replica, now: Now, seed: [u8; 32]) -> Result<Self, OpenError> {
         let mut rng = StdRng::from_seed(seed);
         let mut outbox = Outbox::new(&settings, now.monotonic);
-        let has_old_data = replica.last_batch() > 0;
+        let has_old_data = replica.log().last_batch() > 0;
         format_6::convert(&mut replica)?;
         let catalog = Catalog::load(&|name| replica.get(name))?;
         let (cluster, last_incarnation) =

@@ -129,9 +129,9 @@ fn address(number: u64) -> Result<Address, Failure> {
 
 /// Releases the whole log, as if every owner had all writes.
 fn release(replica: &mut Replica<FjallEngine>) -> Result<(), Failure> {
-    for partition in replica.logged_partitions().collect::<Vec<PartitionId>>() {
+    for partition in replica.log().index().partitions().collect::<Vec<PartitionId>>() {
         let clock = replica.clock(partition).clone();
-        replica.release_log(partition, &clock);
+        replica.log_mut().release(partition, &clock);
     }
     replica.trim_log();
     replica.commit()?;

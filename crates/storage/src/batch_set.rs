@@ -30,6 +30,7 @@ impl BatchSet {
     pub(crate) fn pop_until(&mut self, end: u64) -> Option<u64> {
         let entry = self.ranges.first_entry().filter(|entry| *entry.key() <= end)?;
         let (first, last) = entry.remove_entry();
+        debug_assert!(first <= last, "no range is empty");
         if first < last {
             self.ranges.insert(first + 1, last);
         }

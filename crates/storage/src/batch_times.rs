@@ -18,6 +18,7 @@ pub(crate) struct BatchTimes {
 impl BatchTimes {
     /// Notes the time of the next batch.
     pub(crate) fn note(&mut self, batch: u64, wall_ms: u64) {
+        debug_assert!(self.times.last().is_none_or(|last| last.0 < batch), "batches rise");
         let last = self.times.last().and_then(|&(_, last)| wall_ms.checked_sub(last));
         if last.is_some_and(|ago| ago < PRECISION_MS) {
             return;

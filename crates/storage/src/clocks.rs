@@ -9,7 +9,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::log::LogBatch;
 use crate::record::{put_partition, read_partition};
-use crate::replica::Volume;
 
 /// A checkpoint is due after this many log entries, or after sixteen times the number of clocks and fingerprints if that is more. So a
 /// restart replays only a limited part of the log, and checkpoints cost little compared to the entries.
@@ -17,12 +16,31 @@ const CHECKPOINT_ENTRIES: u64 = 16 * 1024;
 
 static EMPTY: CausalContext = CausalContext::new();
 
+/// A number of writes, and the size of their buckets, keys and values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// The number of writes.
+    pub writes: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+}
+
+impl Volume {
+    pub(crate) fn add(&mut self, more: Volume) {
+        self.writes = self.writes.saturating_add(more.writes);
+        self.bytes = self.bytes.saturating_add(more.bytes);
+    }
+}
+
+/// The dots that each partition has incorporated, and those that this node has allocated.
 #[derive(Debug, Default)]
-pub(crate) struct Clocks {
+pub struct Clocks {
     clocks: PartitionMap<Clock>,
     /// The last counter allocated in each partition, and its actor. Not stored, because the node has a new actor after each start.
     allocated: PartitionMap<(Actor, u64)>,
     entries_since_checkpoint: u64,
+    /// The next commit writes a checkpoint, even if none is due.
+    is_checkpoint_wanted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -30,7 +48,7 @@ struct Clock {
     dots: CausalContext,
     /// The [`clock_hash`], if it was computed since the last change.
     hash: Cell<Option<u64>>,
-    /// See [`Replica::received`](crate::Replica::received).
+    /// See [`Clocks::received`].
     received: Volume,
 }
 
@@ -65,6 +83,7 @@ impl Clocks {
     }
 
     pub(crate) fn add(&mut self, partition: PartitionId, dots: &CausalContext) {
+        debug_assert!(!dots.is_empty(), "a partition with a clock counts as one with data");
         self.clocks.get_or_default(partition).dots_mut().union(dots);
     }
 
@@ -75,29 +94,42 @@ impl Clocks {
         clock.received.add(volume);
     }
 
-    pub(crate) fn received(&self, partition: PartitionId) -> Volume {
+    /// What a partition has received since the replica was opened, or since the partition was halved.
+    pub fn received(&self, partition: PartitionId) -> Volume {
         self.clocks
             .get(partition)
             .map(|clock| clock.received)
             .unwrap_or_default()
     }
 
-    /// Replaces a partition's clock. The caller must write a checkpoint to make it durable.
+    /// Replaces a partition's clock. The log cannot express that, so the next batch has a checkpoint.
     pub(crate) fn set(&mut self, partition: PartitionId, dots: CausalContext) {
         self.clocks.insert(partition, Clock::of(dots));
+        self.want_checkpoint();
     }
 
-    /// Removes a partition's clock. Returns whether it had one. The caller must write a checkpoint to make this durable. Allocated dots
-    /// stay used.
+    /// Removes a partition's clock, with a checkpoint in the next batch. Returns whether it had one. Allocated dots stay used.
     pub(crate) fn forget(&mut self, partition: PartitionId) -> bool {
-        self.clocks.remove(partition).is_some()
+        let had_one = self.clocks.remove(partition).is_some();
+        self.is_checkpoint_wanted |= had_one;
+        had_one
     }
 
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
+    pub(crate) fn want_checkpoint(&mut self) {
+        self.is_checkpoint_wanted = true;
+    }
+
+    pub(crate) fn is_checkpoint_wanted(&self) -> bool {
+        self.is_checkpoint_wanted
+    }
+
+    /// The partitions with data.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.clocks.iter().map(|(partition, _)| partition)
     }
 
-    pub(crate) fn hash(&self, partition: PartitionId) -> u64 {
+    /// The [`clock_hash`] of a partition's clock.
+    pub fn hash(&self, partition: PartitionId) -> u64 {
         self.clocks.get(partition).map_or(0, Clock::hash)
     }
 
@@ -114,6 +146,7 @@ impl Clocks {
             .checked_add(1)
             .expect("an actor that is still writing is not closed");
         self.allocated.extend(sharing.map(|part| (part, (actor, counter))));
+        debug_assert_eq!(self.last_counter(partition, actor), counter, "the dot stays used");
         Dot::new(actor, counter)
     }
 
@@ -133,7 +166,7 @@ impl Clocks {
     }
 
     /// The counter of the actor's last dot, stored or allocated; 0 if there is none.
-    pub(crate) fn last_counter(&self, partition: PartitionId, actor: Actor) -> u64 {
+    pub fn last_counter(&self, partition: PartitionId, actor: Actor) -> u64 {
         let stored = self.get(partition).max_counter(actor);
         match self.allocated.get(partition) {
             Some((holder, counter)) if *holder == actor => stored.max(*counter),
@@ -144,7 +177,7 @@ impl Clocks {
     /// Counts a batch's log entries. Returns whether a checkpoint is due.
     pub(crate) fn count_entries(&mut self, entries: usize, records: usize) -> bool {
         self.entries_since_checkpoint += entries as u64;
-        self.entries_since_checkpoint >= CHECKPOINT_ENTRIES.max(16 * records as u64)
+        self.is_checkpoint_wanted || self.entries_since_checkpoint >= CHECKPOINT_ENTRIES.max(16 * records as u64)
     }
 
     pub(crate) fn entries_since_checkpoint(&self) -> u64 {
@@ -152,7 +185,7 @@ impl Clocks {
     }
 
     pub(crate) fn checkpoint(&mut self, number: u64, out: &mut Vec<u8>) {
-        self.entries_since_checkpoint = 0;
+        (self.entries_since_checkpoint, self.is_checkpoint_wanted) = (0, false);
         put_varint(out, number);
         put_varint(out, self.clocks.len() as u64);
         for (partition, clock) in self.clocks.iter() {

@@ -36,6 +36,7 @@ impl Digests {
             self.filled = 0;
         }
         let slot = self.slot(position);
+        debug_assert!(self.slots.len().is_power_of_two(), "a mask finds the slot");
         self.filled += usize::from(self.slots[slot] == 0);
         self.slots[slot] = tag.get();
     }

@@ -27,7 +27,7 @@ pub(crate) fn sub_ranges(partitions: Partitions) -> usize {
 }
 
 /// A partition, and the index of one of its sub-ranges.
-pub(crate) type SubRange = (PartitionId, u8);
+pub type SubRange = (PartitionId, u8);
 
 /// What an object adds to its sub-range's fingerprint; 0 if it has no version.
 pub(crate) fn of(scope: &[u8], object: &Object) -> u64 {
@@ -43,6 +43,7 @@ pub(crate) fn sub_range_of(position: Position, partitions: Partitions) -> u8 {
 }
 
 pub(crate) fn first_position(partition: u32, index: u8, partitions: Partitions) -> Position {
+    debug_assert!(usize::from(index) < sub_ranges(partitions), "it is in the partition");
     let (first, last) = partitions.range(partition);
     let width = (u128::from(last.0) - u128::from(first.0) + 1) / sub_ranges(partitions) as u128;
     Position((u128::from(first.0) + width * u128::from(index)) as u64)
@@ -153,6 +154,7 @@ impl Fingerprints {
     /// Gives each part of a divided partition the fingerprints of its own sub-ranges and buckets. If buckets are split off, the [`Parting`]
     /// must be complete. The caller must write a checkpoint with the next batch, which makes the changes since the last commit durable too.
     pub(crate) fn divide(&mut self, partitions: Partitions) {
+        debug_assert_eq!(self.parting().map_or(0, Parting::unread), 0, "a split is prepared");
         self.tally.take();
         self.changes.clear();
         let (mut parting, per_part) = (self.parting.take(), sub_ranges(partitions));
@@ -191,12 +193,14 @@ impl Fingerprints {
     }
 
     pub(crate) fn replay(&mut self, changes: &[(SubRange, u64)]) {
+        debug_assert!(self.is_unchanged(), "the log is replayed before any write");
         for &(at, by) in changes {
             self.add(at, by);
         }
     }
 
     pub(crate) fn checkpoint(&self, out: &mut Vec<u8>) {
+        debug_assert!(self.is_unchanged(), "a restart would add the changes again");
         put_varint(out, self.sums.len() as u64);
         for (partition, sums) in self.sums.iter() {
             put_partition(out, partition);

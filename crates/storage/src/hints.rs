@@ -4,6 +4,8 @@
 //! Owners keep no hints: other owners catch up from their log. A hint holds the write's delta. Its record's key is the owner's ID
 //! and a sequence number, both big-endian. The bucket's policy is not stored, because neither joins nor stored data depend on it.
 
+mod stored;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,11 +15,11 @@ use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub use self::stored::{Hints, HintsMut};
 use crate::clocks::clock_hash;
 use crate::engine::EngineError;
 use crate::index::Liveness;
 use crate::record;
-use crate::replica::parse_listed;
 
 /// Default limit of hints for one owner: 256 MiB.
 pub const DEFAULT_HINT_LIMIT_BYTES: u64 = 256 << 20;
@@ -115,6 +117,7 @@ impl StoredHint {
 
     /// One hint with the writes of both, and the earlier deadline.
     pub(crate) fn folded_with(mut self, earlier: StoredHint) -> StoredHint {
+        debug_assert!(self.folds_by().is_some(), "a plain write keeps its own hint");
         self.dots.union(&earlier.dots);
         self.delta = earlier.delta.join(self.delta);
         self.expires_wall_ms = self.expires_wall_ms.min(earlier.expires_wall_ms);
@@ -185,7 +188,7 @@ fn hash_of_write(scope: &[u8], dots: &CausalContext) -> u64 {
 
 /// All hints, without their contents.
 #[derive(Debug)]
-pub(crate) struct Hints {
+pub(crate) struct HintIndex {
     owners: BTreeMap<NodeId, (HintCount, BTreeMap<u64, Entry>)>,
     deadlines: BTreeSet<(u64, NodeId, u64)>,
     by_scope: BTreeMap<Bytes, BTreeMap<(NodeId, u64), Liveness>>,
@@ -193,32 +196,35 @@ pub(crate) struct Hints {
     by_write: BTreeSet<(NodeId, u64, u64)>,
     /// The join of all hints of some keys that have [`MANY_HINTS`]. Otherwise each request for a busy key would read them all.
     joins: RefCell<BTreeMap<Bytes, Object>>,
+    /// Keys of damaged hints, until they are dropped.
+    damaged: RefCell<BTreeSet<Bytes>>,
     next_sequence: u64,
     pub(crate) limit_bytes: u64,
 }
 
-impl Default for Hints {
-    fn default() -> Hints {
-        Hints {
+impl Default for HintIndex {
+    fn default() -> HintIndex {
+        HintIndex {
             owners: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             by_scope: BTreeMap::new(),
             by_write: BTreeSet::new(),
             joins: RefCell::default(),
+            damaged: RefCell::default(),
             next_sequence: 1,
             limit_bytes: DEFAULT_HINT_LIMIT_BYTES,
         }
     }
 }
 
-impl Hints {
+impl HintIndex {
     /// The next sequence number. None is used twice while the replica is open.
-    pub(crate) fn next_sequence(&self) -> u64 {
+    fn next_sequence(&self) -> u64 {
         self.next_sequence
     }
 
     /// Marks a sequence number as used by a damaged record.
-    pub(crate) fn skip(&mut self, sequence: u64) {
+    fn skip(&mut self, sequence: u64) {
         self.next_sequence = self.next_sequence.max(sequence.saturating_add(1));
     }
 
@@ -231,7 +237,7 @@ impl Hints {
     }
 
     /// Checks that there is room for a record, once the hint that it `replaces` is gone.
-    pub(crate) fn check_room(
+    fn check_room(
         &self,
         owner: NodeId,
         record_bytes: usize,
@@ -251,10 +257,11 @@ impl Hints {
         Ok(())
     }
 
-    pub(crate) fn insert(&mut self, owner: NodeId, sequence: u64, hint: &StoredHint, record_bytes: usize) {
+    fn insert(&mut self, owner: NodeId, sequence: u64, hint: &StoredHint, record_bytes: usize) {
         let scope = Bytes::from(hint.address.scope());
         let of_scope = self.by_scope.entry(scope.clone()).or_default();
-        of_scope.insert((owner, sequence), Liveness::of(&hint.delta));
+        let earlier = of_scope.insert((owner, sequence), Liveness::of(&hint.delta));
+        debug_assert!(earlier.is_none(), "a number names one hint of its owner");
         if let Some(joined) = self.joins.get_mut().get_mut(&scope) {
             *joined = std::mem::take(joined).join(hint.delta.clone());
         }
@@ -280,7 +287,7 @@ impl Hints {
     }
 
     /// Removes a hint. Returns whether there was one.
-    pub(crate) fn remove(&mut self, owner: NodeId, sequence: u64) -> bool {
+    fn remove(&mut self, owner: NodeId, sequence: u64) -> bool {
         let Some((count, entries)) = self.owners.get_mut(&owner) else {
             return false;
         };
@@ -289,10 +296,13 @@ impl Hints {
         };
         count.hints -= 1;
         count.bytes -= entry.bytes;
+        debug_assert_eq!(count.hints, entries.len() as u64, "each hint is counted once");
+        debug_assert_eq!(count.bytes == 0, entries.is_empty(), "only hints use up the limit");
         if entries.is_empty() {
             self.owners.remove(&owner);
         }
-        self.deadlines.remove(&(entry.expires_wall_ms, owner, sequence));
+        let had_deadline = self.deadlines.remove(&(entry.expires_wall_ms, owner, sequence));
+        debug_assert!(had_deadline, "each hint becomes overdue at some time");
         self.by_write.remove(&(owner, entry.write, sequence));
         self.joins.get_mut().remove(&entry.scope);
         if let Some(hints) = self.by_scope.get_mut(&entry.scope) {
@@ -305,7 +315,7 @@ impl Hints {
     }
 
     /// The sequence number of an owner's hint that can be folded into `hint`.
-    pub(crate) fn last_foldable(&self, owner: NodeId, hint: &StoredHint) -> Option<u64> {
+    fn last_foldable(&self, owner: NodeId, hint: &StoredHint) -> Option<u64> {
         let actor = hint.folds_by()?;
         let of_scope = self.by_scope.get(hint.address.scope().as_slice())?;
         let of_owner = of_scope.range((owner, 0)..=(owner, u64::MAX)).rev();
@@ -316,21 +326,16 @@ impl Hints {
         })
     }
 
-    pub(crate) fn stop_folding(&mut self, owner: NodeId, sequence: u64) {
-        if let Some(entry) = self.entry_mut(owner, sequence) {
-            entry.folds_by = None;
-        }
-    }
-
     /// Removes a hint that is part of a later one. Keeps the cached join, because the later hint contains this one.
-    pub(crate) fn remove_folded(&mut self, owner: NodeId, sequence: u64) {
+    fn remove_folded(&mut self, owner: NodeId, sequence: u64) {
         let joins = self.joins.take();
-        self.remove(owner, sequence);
+        let was_stored = self.remove(owner, sequence);
+        debug_assert!(was_stored, "only a stored hint is folded");
         self.joins.replace(joins);
     }
 
     /// The sequence numbers of an owner's hints after `sequence`, in order.
-    pub(crate) fn after(&self, owner: NodeId, sequence: u64) -> impl Iterator<Item = u64> + '_ {
+    fn after(&self, owner: NodeId, sequence: u64) -> impl Iterator<Item = u64> + '_ {
         let entries = self.owners.get(&owner).map(|(_, entries)| entries);
         let range = (Bound::Excluded(sequence), Bound::Unbounded);
         entries
@@ -339,43 +344,19 @@ impl Hints {
             .map(|(sequence, _)| *sequence)
     }
 
-    /// Hints whose deadline has passed, oldest first, at most [`OVERDUE_AT_ONCE`].
-    pub(crate) fn overdue(&self, wall_ms: u64, layout: &Layout) -> Vec<OverdueHint> {
-        let overdue = self.deadlines.iter().take_while(|(deadline, ..)| *deadline <= wall_ms);
-        let overdue = overdue.take(OVERDUE_AT_ONCE).filter_map(|&(_, owner, sequence)| {
-            let (_, entries) = self.owners.get(&owner)?;
-            let entry = entries.get(&sequence)?;
-            Some(OverdueHint {
-                owner,
-                sequence,
-                partition: parse_listed(&entry.scope, layout)?.partition,
-            })
-        });
-        overdue.collect()
-    }
-
-    /// Sets a new deadline, which a restart forgets.
-    pub(crate) fn postpone(&mut self, owner: NodeId, sequence: u64, until_wall_ms: u64) {
-        if let Some(entry) = self.entry_mut(owner, sequence) {
-            let before = std::mem::replace(&mut entry.expires_wall_ms, until_wall_ms);
-            self.deadlines.remove(&(before, owner, sequence));
-            self.deadlines.insert((until_wall_ms, owner, sequence));
-        }
-    }
-
-    pub(crate) fn of_scope(&self, scope: &[u8]) -> impl Iterator<Item = (NodeId, u64)> + '_ {
+    fn of_scope(&self, scope: &[u8]) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.by_scope.get(scope).into_iter().flat_map(BTreeMap::keys).copied()
     }
 
     /// The sequence numbers of an owner's hints that may have this key and these dots.
-    pub(crate) fn of_write(&self, owner: NodeId, scope: &[u8], dots: &CausalContext) -> impl Iterator<Item = u64> + '_ {
+    fn of_write(&self, owner: NodeId, scope: &[u8], dots: &CausalContext) -> impl Iterator<Item = u64> + '_ {
         let write = hash_of_write(scope, dots);
         let hints = self.by_write.range((owner, write, 0)..=(owner, write, u64::MAX));
         hints.map(|(.., sequence)| *sequence)
     }
 
     /// The join of all hints for a key. `read` returns the delta of an owner's hint.
-    pub(crate) fn joined(
+    fn joined(
         &self,
         scope: &[u8],
         read: impl Fn(NodeId, u64) -> Result<Object, EngineError>,
@@ -410,20 +391,16 @@ impl Hints {
         longest(hints.flat_map(BTreeMap::values))
     }
 
-    pub(crate) fn summary(&self) -> BTreeMap<NodeId, HintCount> {
-        self.owners.iter().map(|(owner, (count, _))| (*owner, *count)).collect()
-    }
-
     pub(crate) fn bytes(&self) -> u64 {
         self.owners.values().map(|(count, _)| count.bytes).sum()
     }
 
     /// Removes all hints. Keeps the limit, and what does not depend on the disk.
-    pub(crate) fn reset(&mut self) {
-        *self = Hints {
+    fn reset(&mut self) {
+        *self = HintIndex {
             limit_bytes: self.limit_bytes,
             next_sequence: self.next_sequence,
-            ..Hints::default()
+            ..HintIndex::default()
         };
     }
 }

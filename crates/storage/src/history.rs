@@ -110,7 +110,8 @@ impl History {
         self.trimmed_to
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    #[cfg(test)]
+    fn bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -144,6 +145,7 @@ impl History {
 
     /// Adds the record of the next batch, and trims the history.
     pub(crate) fn add(&mut self, batch: u64, bytes: u64) {
+        debug_assert!(batch > self.trimmed_to, "a new record is not trimmed yet");
         self.load(batch, bytes);
         while let Some(oldest) = self.blocks.pop_front_if(|oldest| {
             let limit = if oldest.last_batch < self.retained_from {
@@ -154,6 +156,8 @@ impl History {
             self.bytes > limit
         }) {
             self.bytes -= oldest.bytes;
+            debug_assert!(oldest.last_batch > self.trimmed_to, "trimming goes forward");
+            debug_assert!(self.bytes == 0 || !self.blocks.is_empty(), "each byte has a block");
             self.trimmed_to = oldest.last_batch;
             self.gaps.retain(|(batch, _)| *batch > oldest.last_batch);
         }

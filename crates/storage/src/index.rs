@@ -11,11 +11,11 @@ use annulus_causality::{Object, Reader, put_varint};
 use annulus_ring::{Bucket, Key, Placement, scope};
 use bytes::Bytes;
 
+use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
-use crate::hints::Hints;
+use crate::hints::HintIndex;
 use crate::record;
 use crate::replica::SCOPE_OFFSET;
-use crate::staged::Staged;
 
 /// A listing examines at most this many keys more than the page size. Then it returns what it has, even if all others were
 /// expired.
@@ -77,7 +77,7 @@ impl Deletion {
     };
 
     /// The record begins like that of a key that has expired at time 0.
-    pub(crate) fn seal(self, scope: &[u8]) -> Bytes {
+    fn seal(self, scope: &[u8]) -> Bytes {
         let numbers = [1, self.batch, self.wall_ms];
         record::seal(Space::Index, scope, |out| {
             numbers.into_iter().for_each(|number| put_varint(out, number))
@@ -125,15 +125,22 @@ impl Lists {
 }
 
 /// Updates the index if a key's liveness has changed.
-pub(crate) fn stage(staged: &mut Staged, object_key: &[u8], before: Liveness, after: Liveness) {
+pub(crate) fn stage(disk: &mut Disk<impl Engine>, object_key: &[u8], before: Liveness, after: Liveness) {
     if before == after {
         return;
     }
     let scope = scope_of(object_key);
     match after.seal(&scope) {
-        Some(frame) => staged.put(Space::Index, scope, frame),
-        None => staged.delete(Space::Index, scope),
+        Some(frame) => disk.put(Space::Index, scope, frame),
+        None => disk.delete(Space::Index, scope),
     }
+}
+
+/// Notes that the record of a deleted key changes with the next batch.
+pub(crate) fn stage_deleted(disk: &mut Disk<impl Engine>, object_key: &[u8], deletion: Deletion) {
+    let scope = scope_of(object_key);
+    let frame = deletion.seal(&scope);
+    disk.put(Space::Index, scope, frame);
 }
 
 /// The key of an object's index record.
@@ -169,12 +176,7 @@ pub(crate) struct Query<'a> {
 }
 
 /// Lists one page of the stored index, merged with staged changes and the keys of hints.
-pub(crate) fn list(
-    engine: &impl Engine,
-    staged: &Staged,
-    hints: &Hints,
-    query: Query<'_>,
-) -> Result<Page, EngineError> {
+pub(crate) fn list(disk: &Disk<impl Engine>, hints: &HintIndex, query: Query<'_>) -> Result<Page, EngineError> {
     let from = scope(query.placement, query.bucket, query.start.max(query.prefix));
     // A scope contains a zero byte, so it always has a successor.
     let until = successor(scope(query.placement, query.bucket, query.prefix)).expect("a scope holds a byte below 0xff");
@@ -182,7 +184,7 @@ pub(crate) fn list(
         return Ok(Page::default());
     }
     let mut overlay = Overlay {
-        staged: staged.range(Space::Index, &from, &until).peekable(),
+        staged: disk.staged_range(Space::Index, &from, &until).peekable(),
         hinted: hints.scopes(&from, &until).peekable(),
     };
     let mut listing = Listing {
@@ -192,13 +194,14 @@ pub(crate) fn list(
         page: Page::default(),
     };
     let mut result = Ok(());
-    engine.scan(Space::Index, &from, Some(&until), &mut |scope, frame| {
-        let flow = listing.offer_stored(&mut overlay, scope, frame);
-        flow.unwrap_or_else(|error| {
-            result = Err(error);
-            ControlFlow::Break(())
-        })
-    })?;
+    disk.engine()
+        .scan(Space::Index, &from, Some(&until), &mut |scope, frame| {
+            let flow = listing.offer_stored(&mut overlay, scope, frame);
+            flow.unwrap_or_else(|error| {
+                result = Err(error);
+                ControlFlow::Break(())
+            })
+        })?;
     result?;
     while listing.page.resume.is_none()
         && let Some((scope, liveness)) = overlay.next_before(None)?
@@ -220,9 +223,8 @@ pub(crate) struct BucketQuery<'a> {
 ///
 /// The index is sorted by bucket, so the cost does not depend on the number of keys.
 pub(crate) fn list_buckets(
-    engine: &impl Engine,
-    staged: &Staged,
-    hints: &Hints,
+    disk: &Disk<impl Engine>,
+    hints: &HintIndex,
     query: BucketQuery<'_>,
     wanted: &dyn Fn(&Bucket) -> bool,
 ) -> Result<(Vec<Bucket>, bool), EngineError> {
@@ -240,11 +242,12 @@ pub(crate) fn list_buckets(
     let end = until.as_deref().unwrap_or(&[u8::MAX; 2]);
     loop {
         let mut first = None;
-        engine.scan(Space::Index, &from, until.as_deref(), &mut |scope, _| {
-            first = Some(Bytes::copy_from_slice(scope));
-            ControlFlow::Break(())
-        })?;
-        let staged_first = staged.range(Space::Index, &from, end).next();
+        disk.engine()
+            .scan(Space::Index, &from, until.as_deref(), &mut |scope, _| {
+                first = Some(Bytes::copy_from_slice(scope));
+                ControlFlow::Break(())
+            })?;
+        let staged_first = disk.staged_range(Space::Index, &from, end).next();
         let hinted_first = hints.scopes(&from, end).next();
         let others = staged_first.map(|(scope, _)| scope.clone());
         let others = others.into_iter().chain(hinted_first.map(|(scope, _)| scope.clone()));
@@ -266,12 +269,13 @@ pub(crate) fn list_buckets(
                 limit: 1,
                 lists: Lists::LiveAt(wall_ms),
             };
-            let page = list(engine, staged, hints, query)?;
+            let page = list(disk, hints, query)?;
             // If there are only expired keys so far, others may follow.
             if !page.keys.is_empty() || page.more() {
                 buckets.push(bucket);
             }
         }
+        debug_assert!(end_of(name) > from, "each step passes a bucket");
         from = end_of(name);
     }
 }
@@ -354,6 +358,7 @@ impl Listing<'_> {
         }
         self.examined += 1;
         if self.query.lists.includes(liveness) {
+            debug_assert!(self.page.keys.last() < Some(&key), "keys come once, and in order");
             self.page.keys.push(key);
         }
         ControlFlow::Continue(())

@@ -12,10 +12,18 @@
 //! [`Object::strip`]: annulus_causality::Object::strip
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Reader, put_bytes, put_varint};
 use annulus_ring::{Layout, PartitionId};
 use bytes::Bytes;
+
+use crate::disk::Disk;
+use crate::engine::{Engine, EngineError, Space};
+use crate::record;
+
+/// Prefix of the keys of the records, followed by the partition.
+const KNOWN_RANGES: &[u8] = b"beyond/";
 
 /// Everything in `clock` has been incorporated for the keys in `from <= key < until`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +75,8 @@ impl KnownRanges {
     }
 
     pub(crate) fn add(&mut self, partition: PartitionId, range: KnownRange) {
+        debug_assert!(range.from <= range.until, "a range ends after it begins");
+        debug_assert!(!range.clock.is_empty(), "a range must add to the clock");
         let ranges = self.partitions.entry(partition).or_default();
         ranges.retain(|known| !range.covers(known));
         ranges.push(range);
@@ -78,17 +88,12 @@ impl KnownRanges {
             return;
         };
         let left = ranges.into_iter().flat_map(|range| {
-            let KnownRange {
-                from: start,
-                until: end,
-                clock,
-            } = range;
-            let before = (start.clone(), end.clone().min(from.clone()));
-            let after = (start.max(until.clone()), end);
+            let before = (range.from.clone(), range.until.clone().min(from.clone()));
+            let after = (range.from.max(until.clone()), range.until);
             [before, after].map(|(from, until)| KnownRange {
                 from,
                 until,
-                clock: clock.clone(),
+                clock: range.clock.clone(),
             })
         });
         let left: Vec<KnownRange> = left.filter(|range| range.from < range.until).collect();
@@ -97,10 +102,10 @@ impl KnownRanges {
         }
     }
 
-    /// Drops ranges that the partition's clock covers. Returns whether there were any.
-    pub(crate) fn drop_covered(&mut self, partition: PartitionId, clock: &CausalContext) -> bool {
+    /// Drops ranges that the partition's clock covers.
+    pub(crate) fn drop_covered(&mut self, disk: &mut Disk<impl Engine>, partition: PartitionId, clock: &CausalContext) {
         let Some(ranges) = self.partitions.get_mut(&partition) else {
-            return false;
+            return;
         };
         let before = ranges.len();
         ranges.retain(|range| !range.clock.is_subset(clock));
@@ -108,22 +113,56 @@ impl KnownRanges {
         if ranges.is_empty() {
             self.partitions.remove(&partition);
         }
-        is_changed
+        if is_changed {
+            self.stage(disk, partition);
+        }
     }
 
-    pub(crate) fn record(&self, partition: PartitionId) -> Option<impl FnOnce(&mut Vec<u8>)> {
-        let ranges = self.partitions.get(&partition)?;
-        Some(move |out: &mut Vec<u8>| {
+    pub(crate) fn has_any(&self, partition: PartitionId) -> bool {
+        self.partitions.contains_key(&partition)
+    }
+
+    /// Stages the record of a partition's ranges. Call this after they have changed.
+    pub(crate) fn stage(&self, disk: &mut Disk<impl Engine>, partition: PartitionId) {
+        let mut key = KNOWN_RANGES.to_vec();
+        record::put_partition(&mut key, partition);
+        let Some(ranges) = self.partitions.get(&partition) else {
+            return disk.delete(Space::Meta, key.into());
+        };
+        disk.store(key, |out| {
             put_varint(out, ranges.len() as u64);
             for KnownRange { from, until, clock } in ranges {
                 put_bytes(out, from);
                 put_bytes(out, until);
                 clock.encode(out);
             }
-        })
+        });
     }
 
-    pub(crate) fn restore(&mut self, partition: PartitionId, reader: &mut Reader) -> Result<(), DecodeError> {
+    /// Loads the known ranges, and drops damaged ones.
+    pub(crate) fn load(&mut self, disk: &mut Disk<impl Engine>) -> Result<(), EngineError> {
+        self.reset();
+        let until = [KNOWN_RANGES, &[u8::MAX]].concat();
+        let mut damaged = Vec::new();
+
+        disk.engine()
+            .scan(Space::Meta, KNOWN_RANGES, Some(&until), &mut |key, frame| {
+                let mut read = || {
+                    let partition = Bytes::copy_from_slice(&key[KNOWN_RANGES.len()..]);
+                    let partition = record::decode(Space::Meta, key, partition, record::read_partition)?;
+                    let payload = record::open(Space::Meta, key, Bytes::copy_from_slice(frame))?;
+                    record::decode(Space::Meta, key, payload, |reader| self.restore(partition, reader))
+                };
+                if read().is_err() {
+                    damaged.push(Bytes::copy_from_slice(key));
+                }
+                ControlFlow::Continue(())
+            })?;
+        damaged.into_iter().for_each(|key| disk.delete(Space::Meta, key));
+        Ok(())
+    }
+
+    fn restore(&mut self, partition: PartitionId, reader: &mut Reader) -> Result<(), DecodeError> {
         let mut ranges = Vec::new();
         for _ in 0..reader.count(3, "known ranges")? {
             ranges.push(KnownRange {
@@ -190,9 +229,11 @@ mod tests {
         let whole = (Bytes::from("a"), Bytes::from("z"));
         assert_eq!(ranges.around(PARTITION, b"a", whole.clone()), ("a".into(), "b".into()));
         assert_eq!(ranges.around(PARTITION, b"e", whole), ("b".into(), "f".into()));
-        assert!(!ranges.drop_covered(PARTITION, &range("", "", 1).clock));
-        assert!(ranges.drop_covered(PARTITION, &range("", "", 2).clock));
-        assert!(ranges.record(PARTITION).is_none());
+        let mut disk = Disk::new(crate::engine::memory::MemoryEngine::new());
+        ranges.drop_covered(&mut disk, PARTITION, &range("", "", 1).clock);
+        assert!(ranges.has_any(PARTITION) && disk.has_nothing_staged());
+        ranges.drop_covered(&mut disk, PARTITION, &range("", "", 2).clock);
+        assert!(!ranges.has_any(PARTITION) && !disk.has_nothing_staged());
     }
 
     #[test]
@@ -202,6 +243,6 @@ mod tests {
         ranges.forget(PARTITION, &"c".into(), &"d".into());
         assert_eq!(["b", "c", "d", "f"].map(|key| known(&ranges, key)), [1, 0, 1, 0]);
         ranges.forget(PARTITION, &"a".into(), &"z".into());
-        assert!(ranges.record(PARTITION).is_none());
+        assert!(!ranges.has_any(PARTITION));
     }
 }

@@ -18,6 +18,7 @@ mod batch_times;
 mod clocks;
 mod digests;
 pub mod directory;
+mod disk;
 pub mod engine;
 mod fingerprint;
 mod hints;
@@ -28,22 +29,30 @@ mod log;
 mod log_index;
 mod record;
 mod replica;
-mod staged;
+
 pub mod stopped;
 mod tail_map;
 mod transaction;
 
-pub use clocks::clock_hash;
+pub use clocks::{Clocks, Volume, clock_hash};
 pub use directory::DataDirectory;
+pub use disk::Disk;
 pub use engine::{Engine, EngineError, Fetch, Fetched, FileCheck, Finding, Syncer};
-pub use fingerprint::SUB_RANGES;
-pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, OverdueHint};
+pub use fingerprint::{SUB_RANGES, SubRange};
+pub use hints::{DEFAULT_HINT_LIMIT_BYTES, Hint, HintCount, HintError, Hints, HintsMut, OverdueHint};
 pub use history::DEFAULT_HISTORY_BYTES;
 pub use index::{Deletion, Page};
-pub use log::{Cause, Done, LogBatch, LogEntry};
+pub use log::{
+    Cause, Changes, DEFAULT_LOG_LIMIT, Done, Log, LogBatch, LogEntry, LogPosition, LoggedChange, LoggedChanges,
+};
+pub use log_index::LogIndex;
+pub use replica::expiry::Expiring;
+pub use replica::sampling::Sample;
+pub use replica::scrub::Scrubbed;
+pub use replica::stream::{StreamRequest, Streamed, StreamedPart};
+pub use replica::supply::Supply;
 pub use replica::{
-    Applied, ApplyError, Brings, DEFAULT_LOG_LIMIT, Expiring, GroupEntry, GroupState, IndexPage, LayoutError,
-    LogPosition, LoggedChange, LoggedChanges, MAX_COUNTER, Replica, ReplicaSize, Sample, Scrubbed, StoredGroup,
-    StreamRequest, Streamed, StreamedPart, Supplied, Supply, Volume,
+    Applied, ApplyError, Brings, GroupEntry, GroupState, IndexPage, LayoutError, MAX_COUNTER, Replica, ReplicaSize,
+    Shelf, StoredGroup, Supplied, deleted, discard, expiry, index_check, sampling, scrub, splitting, stream, supply,
 };
 pub use transaction::{Frontier, KeyWrite, Writes};

@@ -14,12 +14,20 @@
 //! A record is deleted once every owner has all writes that it names ([`crate::log_index`]), and change feeds no longer need it
 //! ([`crate::history`]).
 
+mod changed_buckets;
+mod changes;
+mod entries;
+mod state;
+
 use std::ops::{ControlFlow, RangeInclusive};
 
 use annulus_causality::{Actor, CausalContext, DecodeError, Reader, Timestamp, put_bytes, put_varint};
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
+pub use self::changes::{Changes, LogPosition, LoggedChange, LoggedChanges};
+pub(crate) use self::entries::{Brought, Source};
+pub use self::state::{DEFAULT_LOG_LIMIT, Log};
 use crate::engine::{Engine, EngineError, Space};
 use crate::fingerprint::{SubRange, decode_changes};
 use crate::record::{self, put_partition, read_partition};
@@ -117,6 +125,7 @@ pub(crate) struct LogWriter {
 
 impl LogWriter {
     pub(crate) fn push(&mut self, entry: LogEntry, wall_ms: u64) {
+        debug_assert!(!entry.counters.is_empty(), "an entry names at least one dot");
         let stamp = Timestamp {
             millis: wall_ms,
             logical: 0,
@@ -127,6 +136,7 @@ impl LogWriter {
     }
 
     pub(crate) fn join(&mut self, partition: PartitionId, dots: CausalContext) {
+        debug_assert!(!dots.is_empty(), "a replay would give the partition a clock");
         self.bytes += ENTRY_BYTES;
         self.joined.push((partition, dots));
     }
@@ -293,8 +303,7 @@ fn read(key: &[u8], frame: &[u8]) -> Result<LogBatch, EngineError> {
 }
 
 fn decode_details(reader: &mut Reader, batch: &mut LogBatch) -> Result<(), DecodeError> {
-    let count = reader.count(2, "partitions")?;
-    batch.unnamed = (0..count).map(|_| read_partition(reader)).collect::<Result<_, _>>()?;
+    batch.unnamed = record::read_partitions(reader)?;
     for entry in &mut batch.entries {
         entry.done = match reader.u8("log entry")? {
             0 => Done::Written,

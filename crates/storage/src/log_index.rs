@@ -61,6 +61,7 @@ impl Needed {
     }
 
     fn release(&mut self, batch: u64) {
+        debug_assert!(self.counts.contains_key(&batch), "an entry is released once");
         self.entries -= 1;
         if let Entry::Occupied(mut count) = self.counts.entry(batch) {
             *count.get_mut() -= 1;
@@ -72,8 +73,9 @@ impl Needed {
     }
 }
 
+/// The entries of the log that some owner may be missing.
 #[derive(Debug, Default)]
-pub(crate) struct LogIndex {
+pub struct LogIndex {
     partitions: PartitionMap<Entries>,
     needed: Needed,
     /// Batches whose records no owner needs. Change feeds may still need them.
@@ -98,7 +100,7 @@ impl LogIndex {
     }
 
     /// About how many writes so many of a partition's recent dots are.
-    pub(crate) fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
+    pub fn writes_among(&self, partition: PartitionId, dots: u64) -> u64 {
         let further = self.partitions.get(partition).map_or(0, |entries| entries.further);
         let share = (u128::from(dots) * further as u128).checked_div(self.length(partition) as u128);
         (dots - share.unwrap_or(0).min(dots.into()) as u64).max(dots.min(1))
@@ -217,8 +219,8 @@ impl LogIndex {
         batches.collect::<Option<Vec<u64>>>()?.into_iter().min()
     }
 
-    /// All dots that the log names for a partition.
-    pub(crate) fn dots(&self, partition: PartitionId) -> CausalContext {
+    /// All dots that the log names for a partition. Takes time for each of them.
+    pub fn dots(&self, partition: PartitionId) -> CausalContext {
         let mut dots = CausalContext::new();
         let entries = self.partitions.get(partition).into_iter();
         for ((actor, start), logged) in entries.flat_map(|entries| entries.by_dot.range(..)) {
@@ -227,19 +229,23 @@ impl LogIndex {
         dots
     }
 
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
+    /// The partitions that have entries.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.partitions.iter().map(|(partition, _)| partition)
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// The number of all entries.
+    pub fn entries(&self) -> usize {
         self.needed.entries
     }
 
     pub(crate) fn oldest_batch(&self) -> Option<u64> {
+        debug_assert_eq!(self.entries() == 0, self.needed.counts.is_empty(), "no count is 0");
         self.needed.counts.keys().next().copied()
     }
 
-    pub(crate) fn length(&self, partition: PartitionId) -> usize {
+    /// The number of entries of one partition.
+    pub fn length(&self, partition: PartitionId) -> usize {
         self.partitions.get(partition).map_or(0, |entries| entries.by_dot.len())
     }
 
@@ -263,9 +269,5 @@ impl LogIndex {
     /// Takes some of the batches up to `trimmed_to` whose records can be deleted.
     pub(crate) fn take_superfluous(&mut self, trimmed_to: u64, most: usize) -> impl Iterator<Item = u64> + '_ {
         std::iter::from_fn(move || self.superfluous.pop_until(trimmed_to)).take(most)
-    }
-
-    pub(crate) fn reset(&mut self) {
-        *self = LogIndex::default();
     }
 }

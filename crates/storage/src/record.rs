@@ -3,6 +3,8 @@
 //! A frame holds the format version (1 byte), the checksum (8 bytes, little-endian) and the payload. The checksum is `xxh3_64` of
 //! the payload, seeded with the hash of the key, which in turn is seeded with version and space.
 
+use std::collections::BTreeSet;
+
 use annulus_causality::{DecodeError, Reader, put_u8, put_varint};
 use annulus_ring::{PartitionId, Placement};
 use bytes::{Buf as _, Bytes};
@@ -73,6 +75,16 @@ pub(crate) fn put_partition(out: &mut Vec<u8>, partition: PartitionId) {
     put_varint(out, u64::from(partition.number()));
 }
 
+pub(crate) fn put_partitions(out: &mut Vec<u8>, partitions: &BTreeSet<PartitionId>) {
+    put_varint(out, partitions.len() as u64);
+    partitions.iter().for_each(|partition| put_partition(out, *partition));
+}
+
+pub(crate) fn read_partitions<C: FromIterator<PartitionId>>(reader: &mut Reader) -> Result<C, DecodeError> {
+    let count = reader.count(2, "partitions")?;
+    (0..count).map(|_| read_partition(reader)).collect()
+}
+
 pub(crate) fn read_placement(reader: &mut Reader) -> Result<Placement, DecodeError> {
     Placement::numbered(reader.u8("placement")?).ok_or_else(|| reader.malformed("placement"))
 }
@@ -107,8 +119,8 @@ fn check(space: Space, key: &[u8], frame: &[u8]) -> Result<(), EngineError> {
 }
 
 fn checksum(space: Space, key: &[u8], payload: &[u8]) -> u64 {
-    let place = xxh3_64_with_seed(key, u64::from_be_bytes([0, 0, 0, 0, 0, 0, VERSION, space.tag()]));
-    xxh3_64_with_seed(payload, place)
+    let seed = xxh3_64_with_seed(key, u64::from_be_bytes([0, 0, 0, 0, 0, 0, VERSION, space.tag()]));
+    xxh3_64_with_seed(payload, seed)
 }
 
 #[cfg(test)]

@@ -1,82 +1,70 @@
 //! The replica: a node's objects, clocks, log and hints, which change together in atomic batches.
+//!
+//! [`Replica`] itself reads and joins objects, and keeps their clocks true. Its other parts own their state, and borrow the [`Disk`] to store it.
+//! Work that passes over many records, such as a [`scrub`] or a [`stream`], is a module of functions.
 
 mod abandoned;
 mod applying;
 mod catch_up;
-mod changed_buckets;
-mod changes;
 mod commit;
-mod contents;
-mod deleted;
-mod discard;
-mod expiry;
+pub(crate) mod contents;
+pub mod deleted;
+pub mod discard;
+pub mod expiry;
 mod fetching;
 mod groups;
-mod hinted;
-mod index_check;
+pub mod index_check;
 mod index_pages;
 mod keys;
-mod known_ranges;
 mod layout;
 mod listing;
 mod named;
 mod reading;
+mod recovering;
 mod recovery;
-mod sampling;
-mod scrub;
+pub mod sampling;
+pub mod scrub;
 mod shelf;
 mod spares;
-mod splitting;
-mod supply;
-mod volume;
+pub mod splitting;
+pub mod stream;
+pub mod supply;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
-use annulus_causality::{Actor, CausalContext, Dot, Object, Span, Timestamp};
+use annulus_causality::{Actor, CausalContext, Dot, Object, Span};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Dividing, Layout, PartitionId, PartitionMap, Partitions};
+use annulus_ring::{Dividing, Layout, PartitionId, Partitions};
 use bytes::Bytes;
 
 use self::abandoned::Abandoned;
 pub use self::applying::{Applied, Brings};
-use self::catch_up::Stream;
-pub use self::catch_up::{StreamRequest, Streamed, StreamedPart, Supplied, Supply};
-pub use self::changes::{LogPosition, LoggedChange, LoggedChanges};
-pub use self::expiry::Expiring;
+pub use self::catch_up::Supplied;
 pub use self::groups::{GroupEntry, GroupState, StoredGroup};
 use self::index_check::Unchecked;
 pub use self::index_pages::IndexPage;
-use self::keys::{InlineKey, object_key, parse_scope, position_of};
-pub(crate) use self::keys::{SCOPE_OFFSET, parse_listed, placement_of};
+use self::keys::{InlineKey, position_of};
+pub(crate) use self::keys::{SCOPE_OFFSET, address_of, object_key, parse_listed, parse_scope, placement_of};
 pub use self::layout::LayoutError;
-use self::recovery::RecoveringPartitions;
-pub use self::sampling::Sample;
-pub use self::scrub::Scrubbed;
+use self::recovering::Recovering;
+pub use self::shelf::Shelf;
 use self::spares::Spares;
-pub use self::volume::Volume;
-use crate::batch_times::BatchTimes;
+use self::stream::Stream;
 use crate::clocks::Clocks;
 use crate::digests::Digests;
-use crate::engine::{Engine, EngineError, EngineSize, Space, Stored, Syncer};
-use crate::fingerprint::{self, Fingerprints};
-use crate::hints::Hints;
-use crate::history::History;
+use crate::disk::Disk;
+use crate::engine::{Engine, EngineError, EngineSize, Space};
+use crate::fingerprint::{self, Fingerprints, SUB_RANGES};
+use crate::hints::{HintIndex, Hints, HintsMut};
 use crate::index::{self, Liveness};
 use crate::known_ranges::KnownRanges;
-use crate::log::{self, LogBatch, LogWriter};
-use crate::log_index::LogIndex;
+use crate::log::{Changes, Log};
 use crate::record;
-use crate::staged::Staged;
 
 /// The greatest counter that a dot may have. Greater ones are rejected, so that a faulty peer cannot use up an actor's counters.
 /// At a million writes a second, an actor reaches it after 146,000 years.
 pub const MAX_COUNTER: u64 = 1 << 62;
-
-/// Default limit of log entries kept for owners that are missing them. An entry takes about 60 bytes on disk and 90 in
-/// memory. Above the limit the oldest entries are dropped, and owners that need them receive whole partitions.
-pub const DEFAULT_LOG_LIMIT: usize = 1_000_000;
 
 const CLOCKS: &[u8] = b"clocks";
 
@@ -106,33 +94,6 @@ pub enum ApplyError {
     Engine(#[from] EngineError),
 }
 
-/// The dots that arrived for a key, and its object before and after.
-#[derive(Clone, Copy, Debug)]
-struct Brought<'a> {
-    key: &'a Bytes,
-    dots: &'a CausalContext,
-    before: &'a Object,
-    after: &'a Object,
-    source: Source<'a>,
-}
-
-/// What is known about the dots that arrive for a key.
-#[derive(Clone, Copy, Debug)]
-enum Source<'a> {
-    /// They may belong to any number of writes.
-    Unknown,
-    /// These belong to one write, and the others to versions that come with it.
-    Write(&'a CausalContext),
-    /// A node removes expired versions.
-    Expiry,
-    /// These merge the key from a linked cluster, and the others belong to versions that come with it.
-    Merge {
-        dots: &'a CausalContext,
-        /// Whether feeds need no event if that changes nothing.
-        may_be_quiet: bool,
-    },
-}
-
 /// The size of a replica's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSize {
@@ -157,7 +118,7 @@ pub struct ReplicaSize {
 /// use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version};
 /// use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 /// use annulus_storage::engine::memory::MemoryEngine;
-/// use annulus_storage::Replica;
+/// use annulus_storage::{Engine, Replica};
 ///
 /// let partitions = Partitions::default();
 /// let mut replica = Replica::open(MemoryEngine::new(), partitions)?;
@@ -169,52 +130,31 @@ pub struct ReplicaSize {
 /// let delta = replica.read(&address)?.write(dot, Some(version), None, ConflictPolicy::Siblings);
 /// replica.apply(&address, delta, &CausalContext::from_iter([dot]))?;
 /// assert_eq!(replica.commit()?, Some(1));
-/// replica.syncer().sync()?;
+/// replica.engine().syncer().sync()?;
 /// assert_eq!(replica.read(&address)?.versions()[0].1.value, "meow");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
 pub struct Replica<E> {
-    engine: E,
+    disk: Disk<E>,
     layout: Layout,
+    is_layout_stored: bool,
     dividing: Option<Dividing>,
     clocks: Clocks,
-    hints: Hints,
-    staged: Staged,
-    log: LogWriter,
-    log_index: LogIndex,
-    log_limit: usize,
-    batch_times: BatchTimes,
-    /// `None` until [`Replica::watch_buckets`].
-    changed_buckets: Option<changed_buckets::ChangedBuckets>,
-    history: History,
-    /// See [`Replica::set_time`].
-    wall_ms: u64,
     fingerprints: Fingerprints,
     known_ranges: KnownRanges,
+    log: Log,
+    hints: HintIndex,
     /// Progress of the partition streams to this replica. A restart begins them again, but keeps the data received.
     streams: BTreeMap<PartitionId, Stream>,
-    recovering: RecoveringPartitions,
-    /// Whether `recovering` differs from what is stored or staged.
-    has_recovering_changed: bool,
+    recovering: Recovering,
     unchecked: Unchecked,
     abandoned: Abandoned,
-    shelf: PartitionMap<shelf::Shelved>,
+    shelf: Shelf,
     spares: Spares,
-    next_batch: u64,
-    /// See [`Replica::set_last_stamp`].
-    last_stamp: Option<Timestamp>,
-    layout_known: bool,
-    /// The next commit writes a checkpoint, even if none is due.
-    checkpoint_wanted: bool,
-    /// Whether the next batch may take longer than usual.
-    is_idle: bool,
-    failed: Option<EngineError>,
     /// Keys whose object and index record contradict each other, or whose index record is unreadable. Cleared when their
     /// partition is recovered.
     lost: RefCell<BTreeSet<Bytes>>,
-    /// Keys of damaged hints, until they are dropped.
-    damaged_hints: RefCell<BTreeSet<Bytes>>,
     /// What [`Replica::read_to_write`] has read last, as it is stored.
     recent: RefCell<Option<(InlineKey, Object)>>,
     /// Every change of an object must go through [`Replica::stage_record`], which forgets its digest.
@@ -231,36 +171,22 @@ impl<E: Engine> Replica<E> {
     /// are marked as recovering.
     pub fn open(engine: E, new_partitions: Partitions) -> Result<Replica<E>, EngineError> {
         let mut replica = Replica {
-            engine,
+            disk: Disk::new(engine),
             layout: Layout::from(new_partitions),
+            is_layout_stored: false,
             dividing: None,
             clocks: Clocks::default(),
-            hints: Hints::default(),
-            staged: Staged::default(),
-            log: LogWriter::default(),
-            log_index: LogIndex::default(),
-            log_limit: DEFAULT_LOG_LIMIT,
-            batch_times: BatchTimes::default(),
-            changed_buckets: None,
-            history: History::default(),
-            wall_ms: 0,
             fingerprints: Fingerprints::default(),
             known_ranges: KnownRanges::default(),
+            log: Log::new(),
+            hints: HintIndex::default(),
             streams: BTreeMap::new(),
-            recovering: RecoveringPartitions::default(),
-            has_recovering_changed: false,
+            recovering: Recovering::default(),
             unchecked: Unchecked::default(),
             abandoned: Abandoned::default(),
-            shelf: PartitionMap::default(),
+            shelf: Shelf::default(),
             spares: Spares::default(),
-            next_batch: 1,
-            last_stamp: None,
-            layout_known: false,
-            checkpoint_wanted: false,
-            is_idle: false,
-            failed: None,
             lost: RefCell::default(),
-            damaged_hints: RefCell::default(),
             recent: RefCell::new(None),
             digests: Digests::default(),
         };
@@ -273,107 +199,89 @@ impl<E: Engine> Replica<E> {
         self.hints.limit_bytes = limit;
     }
 
+    /// Sets the limit of log records that are kept for change feeds; see [`crate::DEFAULT_HISTORY_BYTES`].
+    pub fn set_history_limit_bytes(&mut self, limit: u64) {
+        self.log.set_history_limit_bytes(limit);
+    }
+
     /// Discards staged changes and loads the stored state again. Call it after a failed commit if the engine is still usable.
     /// Dots and batch numbers are not reused.
     pub fn reload(&mut self) -> Result<(), EngineError> {
-        self.staged.clear();
-        self.has_recovering_changed = false;
+        self.disk.discard_staged();
         self.recent.take();
         self.digests = Digests::default();
-        self.log = LogWriter::default();
+        self.log.reset();
         self.streams.clear();
-        self.clear_shelf();
-        let loaded = self
-            .load_layout()
-            .and_then(|()| self.load_recovering())
-            .and_then(|()| self.load_unchecked())
-            .and_then(|()| self.load_abandoned())
-            .and_then(|()| self.load_known_ranges())
-            .and_then(|()| self.load_spares())
-            .and_then(|()| self.load_history())
-            .and_then(|()| self.load_hints());
-        self.failed = loaded.clone().err();
-        loaded
+        self.shelf.clear();
+        let loaded = self.load();
+        self.disk.note_result(loaded)
     }
 
-    /// Loads clocks, fingerprints and log. If they are damaged, rebuilds them from the objects.
-    fn load_history(&mut self) -> Result<(), EngineError> {
-        match self.load_clocks().and_then(|()| self.check_layout_of_clocks()) {
-            Err(EngineError::Damaged { .. }) => self.rebuild(),
-            loaded => loaded,
+    fn load(&mut self) -> Result<(), EngineError> {
+        self.load_layout()?;
+        self.recovering = Recovering::load(&self.disk)?;
+        self.unchecked = Unchecked::load(&self.disk)?;
+        self.abandoned = Abandoned::load(&self.disk, &self.layout)?;
+        self.known_ranges.load(&mut self.disk)?;
+        self.spares.load(&mut self.disk)?;
+        match self.load_clocks() {
+            Err(EngineError::Damaged { .. }) => recovery::rebuild(self)?,
+            loaded => loaded?,
         }
+        self.hints_mut().load()
     }
 
-    fn load_clocks(&mut self) -> Result<(), EngineError> {
-        self.log_index.reset();
-        self.changed_buckets = None;
-        self.fingerprints.reset();
-        let (checkpoint, mut last_stamp) = match self.staged.read(&self.engine, Space::Meta, CLOCKS)? {
-            Some(payload) => {
-                let (clocks, fingerprints) = (&mut self.clocks, &mut self.fingerprints);
-                record::decode(Space::Meta, CLOCKS, payload, |reader| {
-                    let number = clocks.restore(reader)?;
-                    fingerprints.restore(reader)?;
-                    Ok((number, log::decode_last_stamp(reader)?))
-                })?
-            }
-            None => {
-                self.clocks.reset();
-                (0, None)
-            }
-        };
-        let first = self.load_history_start(checkpoint)?;
-        let (clocks, fingerprints, log_index) = (&mut self.clocks, &mut self.fingerprints, &mut self.log_index);
-        let (history, layout, mut last) = (&mut self.history, &self.layout, checkpoint);
-        let batch_times = &mut self.batch_times;
-        *batch_times = BatchTimes::default();
-        log::read_since(&self.engine, first.saturating_sub(1), &mut |batch| {
-            for (at, entry) in batch.entries.iter().enumerate() {
-                let is_further = at > 0 && batch.entries[at - 1].scope == entry.scope;
-                for partition in layout.parts_of(entry.partition) {
-                    // A partition without a clock was forgotten. No owner would release its entries.
-                    if batch.number > checkpoint || !clocks.get(partition).is_empty() {
-                        log_index.insert(partition, entry, batch.number, is_further);
-                    }
-                }
-            }
-            log_index.close_batch(batch.number);
-            if let Some(stamp) = batch.last_stamp {
-                batch_times.note(batch.number, stamp.millis);
-            }
-            let gaps = batch.unnamed.iter();
-            gaps.flat_map(|whole| layout.parts_of(*whole))
-                .for_each(|partition| history.add_gap(partition, batch.number));
-            if batch.number > checkpoint {
-                clocks.replay(&batch, layout);
-                fingerprints.replay(&batch.fingerprint_changes);
-                last = batch.number;
-                last_stamp = batch.last_stamp.or(last_stamp);
-            }
-            ControlFlow::Continue(())
-        })?;
-        self.next_batch = self.next_batch.max(last + 1);
-        self.fill_gap(last);
-        self.last_stamp = last_stamp;
-        Ok(())
+    /// The engine. It has only the committed changes.
+    pub fn engine(&self) -> &E {
+        self.disk.engine()
     }
 
-    fn check(&self) -> Result<(), EngineError> {
-        match &self.failed {
-            None => Ok(()),
-            Some(error) => Err(EngineError::Failed {
-                detail: error.to_string(),
-            }),
-        }
+    /// The records, with the staged changes.
+    pub fn disk(&self) -> &Disk<E> {
+        &self.disk
     }
 
-    /// Adds the dots of each key to the clock and the log. Returns whether any was new.
-    ///
-    /// While the parts of a divided partition share a clock, the dots are added to all of them.
-    fn incorporate<'a>(&mut self, partition: PartitionId, brought: impl IntoIterator<Item = Brought<'a>>) -> bool {
-        let sharing = self.dividing.filter(|dividing| dividing.shares_clocks);
-        let whole = sharing.map_or(partition, |dividing| self.layout.whole_in(dividing.from, partition));
-        self.log_dots(partition, whole, brought)
+    /// The same, to store the logs of groups.
+    pub fn disk_mut(&mut self) -> &mut Disk<E> {
+        &mut self.disk
+    }
+
+    /// The clocks of all partitions.
+    pub fn clocks(&self) -> &Clocks {
+        &self.clocks
+    }
+
+    /// The log.
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// The same, to set its limits and to release entries.
+    pub fn log_mut(&mut self) -> &mut Log {
+        &mut self.log
+    }
+
+    /// The changes that the log names.
+    pub fn changes(&self) -> Changes<'_, E> {
+        let (log, disk, layout) = (&self.log, &self.disk, &self.layout);
+        Changes { log, disk, layout }
+    }
+
+    /// The writes that this replica keeps for other owners.
+    pub fn hints(&self) -> Hints<'_, E> {
+        let (index, disk, layout) = (&self.hints, &self.disk, &self.layout);
+        Hints { index, disk, layout }
+    }
+
+    /// The same, to add and forget them.
+    pub fn hints_mut(&mut self) -> HintsMut<'_, E> {
+        let (index, disk, layout) = (&mut self.hints, &mut self.disk, &self.layout);
+        HintsMut { index, disk, layout }
+    }
+
+    /// The clocks of partitions that this replica has handed over.
+    pub fn shelf_mut(&mut self) -> &mut Shelf {
+        &mut self.shelf
     }
 
     /// Stages the new state of an object. Returns whether it changed.
@@ -408,7 +316,7 @@ impl<E: Engine> Replica<E> {
         } else if changed {
             let sizes = after.versions().iter().map(|(_, version)| version.value.len() + 64);
             let frame = record::seal_sized(Space::Object, key, 64 + sizes.sum::<usize>(), |out| after.encode(out));
-            self.stage_spare(key, &after, &frame);
+            self.spares.stage(&mut self.disk, key, &after, &frame);
             self.stage_record(key.clone(), Some(frame));
             if !planted(Mutant::DigestOutlivesWrite) {
                 self.remember_digest(key, &after);
@@ -420,41 +328,40 @@ impl<E: Engine> Replica<E> {
         );
         self.fingerprints.change(range, key, prints.0, prints.1);
         match Liveness::of(&after) {
-            Liveness::Deleted if changed => self.stage_deleted(key),
-            liveness => index::stage(&mut self.staged, key, Liveness::of(&before), liveness),
+            Liveness::Deleted if changed => index::stage_deleted(&mut self.disk, key, self.log.next_deletion()),
+            liveness => index::stage(&mut self.disk, key, Liveness::of(&before), liveness),
         }
-        expiry::stage(&mut self.staged, key, first_expiry, &after);
+        expiry::stage(&mut self.disk, key, first_expiry, &after);
         changed
     }
 
     /// Stages the record of an object; `None` deletes it. Forgets what was remembered of the object.
     fn stage_record(&mut self, key: Bytes, frame: Option<Bytes>) {
         *self.recent.get_mut() = None;
-        self.drop_from_shelf(&key);
+        self.shelf.on_changed(&self.layout, &key);
         // The key of a damaged record may be too short.
         if key.len() >= SCOPE_OFFSET && !planted(Mutant::DigestOutlivesWrite) {
             self.digests.forget(position_of(&key));
         }
         match frame {
-            Some(frame) => self.staged.put(Space::Object, key, frame),
+            Some(frame) => self.disk.put(Space::Object, key, frame),
             None => {
-                self.drop_spare(&key);
-                self.staged.delete(Space::Object, key);
+                self.spares.remove(&mut self.disk, &key);
+                self.disk.delete(Space::Object, key);
             }
         }
     }
 
     /// Allocates a dot for a new write. No dot is allocated twice, even if its write was never stored.
     pub fn next_dot(&mut self, partition: PartitionId, actor: Actor) -> Dot {
+        debug_assert!(
+            partition.is_one_of(self.layout.partitions()),
+            "divided ones get no dots"
+        );
         let whole = self
             .dividing
             .map_or(partition, |dividing| self.layout.whole_in(dividing.from, partition));
         self.clocks.next_dot(partition, actor, self.layout.parts_of(whole))
-    }
-
-    /// The counter of this actor's last dot, stored or allocated; 0 if there is none.
-    pub fn last_counter(&self, partition: PartitionId, actor: Actor) -> u64 {
-        self.clocks.last_counter(partition, actor)
     }
 
     /// The dots that a partition has incorporated, including staged ones.
@@ -462,72 +369,25 @@ impl<E: Engine> Replica<E> {
         self.clocks.get(partition)
     }
 
-    /// Visits the committed batches after `batch` in order, until `visit` breaks.
-    pub fn log_since(&self, batch: u64, visit: &mut dyn FnMut(LogBatch) -> ControlFlow<()>) -> Result<(), EngineError> {
-        log::read_since(&self.engine, batch, visit)
-    }
-
-    /// Sets the latest timestamp that the node's clock has issued or observed. It is stored with the next batch, but does not
-    /// cause one.
-    pub fn set_last_stamp(&mut self, stamp: Option<Timestamp>) {
-        self.last_stamp = stamp;
-    }
-
-    /// The timestamp last set with [`Replica::set_last_stamp`]. After a restart, the stored one.
-    pub fn last_stamp(&self) -> Option<Timestamp> {
-        self.last_stamp
-    }
-
-    /// Whether the next batch adds dots, and not only metadata.
-    pub fn has_writes(&self) -> bool {
-        self.log.additions() > 0
-    }
-
-    /// The number of the last committed batch; 0 if there is none.
-    pub fn last_batch(&self) -> u64 {
-        self.next_batch - 1
-    }
-
-    /// Checks that the disk has room for another batch, before a request is accepted.
-    pub fn room(&self) -> Result<(), EngineError> {
-        self.check()?;
-        self.engine.room()
-    }
-
-    /// See [`Engine::is_behind`].
-    pub fn is_engine_behind(&self) -> bool {
-        self.engine.is_behind()
-    }
-
-    /// A handle that makes committed batches durable. It may be used on another thread.
-    pub fn syncer(&self) -> Box<dyn Syncer> {
-        self.engine.syncer()
-    }
-
-    /// Approximate size of the next batch, in bytes.
-    pub fn staged_bytes(&self) -> usize {
-        let others = [
-            self.checkpoint_wanted,
-            self.has_recovering_changed,
-            self.unchecked.has_changed,
-            self.abandoned.has_changed,
-        ];
-        self.staged.bytes() + self.log.bytes() + others.into_iter().map(usize::from).sum::<usize>()
-    }
-
-    /// See [`Engine::stored`].
-    pub fn stored_size(&self) -> Stored {
-        self.engine.stored()
-    }
-
     /// The size of the replica's data. Asks the file system, so do not call it while serving requests.
     pub fn size(&self) -> ReplicaSize {
         ReplicaSize {
-            engine: self.engine.size(),
+            engine: self.engine().size(),
             staged_bytes: self.staged_bytes(),
             hint_bytes: self.hints.bytes(),
             partitions: self.clocks.len(),
         }
+    }
+
+    /// The fingerprints of a partition's sub-ranges.
+    pub fn fingerprints(&self, partition: PartitionId) -> [u64; SUB_RANGES] {
+        self.fingerprints.get(partition)
+    }
+
+    /// The sum of a partition's fingerprints. It is usually equal for owners with equal clocks. It differs while writes are on
+    /// their way, and if a write ran at two coordinators that replaced different versions.
+    pub fn contents_hash(&self, partition: PartitionId) -> u64 {
+        self.fingerprints(partition).into_iter().fold(0, u64::wrapping_add)
     }
 }
 

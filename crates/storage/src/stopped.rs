@@ -5,7 +5,7 @@
 mod directory;
 pub mod format_3;
 
-use crate::replica::ApplyError;
+use crate::replica::{ApplyError, address_of, contents};
 use crate::transaction::Writes;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -52,7 +52,7 @@ impl StoppedNode {
         let mut replica = Replica::open(engine, Partitions::default())?;
         replica.commit()?;
         Ok(StoppedNode {
-            hinted: replica.hinted_keys(),
+            hinted: replica.hints().keys(),
             replica,
             objects: VecDeque::new(),
             next: Some(Bytes::new()),
@@ -61,7 +61,7 @@ impl StoppedNode {
 
     /// Whether the node had lost data, and had not yet recovered all of it from other nodes.
     pub fn is_incomplete(&self) -> bool {
-        self.replica.is_any_recovering() || self.replica.damaged_hints() > 0
+        self.replica.is_any_recovering() || self.replica.hints().count_damaged() > 0
     }
 
     /// The next key that the node has an object or a hint of.
@@ -69,7 +69,7 @@ impl StoppedNode {
         while self.objects.is_empty()
             && let Some(from) = self.next.take()
         {
-            let (objects, next) = self.replica.stored_from(&from, READ_BYTES)?;
+            let (objects, next) = contents::stored_from(&self.replica, &from, READ_BYTES)?;
             (self.objects, self.next) = (objects.into(), next);
         }
         let stored = self.objects.front().map(|(key, _)| key);
@@ -83,7 +83,7 @@ impl StoppedNode {
 fn replay_logs(nodes: &mut [StoppedNode]) -> Result<(), EngineError> {
     let mut latest = BTreeMap::<_, (Option<[u64; 3]>, _, _)>::new();
     for (place, node) in nodes.iter().enumerate() {
-        for (group, stored) in node.replica.groups()? {
+        for (group, stored) in node.replica.disk().groups()? {
             let recency = stored.state.map(|state| state.recency);
             if latest.get(&group).is_none_or(|(known, ..)| *known < recency) {
                 latest.insert(group, (recency, place, stored.entries));
@@ -153,7 +153,10 @@ impl JoinedKeys {
     }
 
     fn join(&mut self, key: &Bytes) -> Result<Option<JoinedKey>, EngineError> {
-        let address = self.nodes.iter().find_map(|node| node.replica.address_of(key));
+        let address = self
+            .nodes
+            .iter()
+            .find_map(|node| address_of(key, node.replica.layout()));
         let (mut joined, mut damage) = (Object::default(), Vec::new());
         let mut add = |part: Result<Object, EngineError>, joined: &mut Object| match part {
             Ok(object) => {
@@ -173,14 +176,14 @@ impl JoinedKeys {
                 None => without.push(index),
             }
             if let Some(address) = node.hinted.remove(key) {
-                add(node.replica.hinted(&address), &mut joined)?;
+                add(node.replica.hints().joined(&address), &mut joined)?;
             }
         }
         for node in without.into_iter().map(|index| &self.nodes[index]) {
             // Usually the node does not own the key. Only if it knows one of the versions, it has deleted it.
-            let known = node.replica.known_at(key);
+            let known = contents::known_at(&node.replica, key);
             if joined.dots().any(|dot| known.contains(dot)) {
-                add(node.replica.missing(key), &mut joined)?;
+                add(contents::missing(&node.replica, key), &mut joined)?;
             }
         }
         // If the key itself is damaged, the index of the node still lists it, and the other nodes have it.

@@ -66,6 +66,7 @@ impl Frontier {
 
     /// The frontier from which a new leader writes. `revision` is that of its first write.
     pub fn with_new_reign(&self, group: Group, revision: u64) -> Frontier {
+        debug_assert!(revision > self.reign, "a dot names one write");
         Frontier {
             reign: revision,
             first_reign: if self.reign == 0 { revision } else { self.first_reign },
@@ -77,6 +78,7 @@ impl Frontier {
 
     /// The frontier of a group that was founded again, and goes on with all writes that a copy has.
     pub fn inheriting(&self, group: Group, clock: &CausalContext) -> Frontier {
+        debug_assert!(self.is_inheriting, "only a group that was founded again inherits");
         let earlier_dots = Frontier::dots_in(group, clock);
         let last_reign = earlier_dots.spans().last().map_or(0, |span| *span.incarnations.end());
         Frontier {
@@ -171,6 +173,7 @@ impl Writes {
 
     /// Each write with its dot.
     pub fn with_dots(self, group: Group) -> impl Iterator<Item = (Dot, KeyWrite)> {
+        debug_assert!(self.writes.len() as u64 <= self.after.last_dot, "each write has a dot");
         let (actor, first) = (
             self.after.actor(group),
             self.after.last_dot + 1 - self.writes.len() as u64,
@@ -188,22 +191,16 @@ impl Writes {
         put_u8(&mut out, u8::from(self.writes.iter().any(is_value)));
         self.after.encode(&mut out);
         put_varint(&mut out, self.writes.len() as u64);
-        for KeyWrite {
-            bucket,
-            key,
-            version,
-            is_expiry,
-        } in &self.writes
-        {
-            put_bytes(&mut out, bucket.as_str().as_bytes());
-            put_bytes(&mut out, key.as_bytes());
-            let tag = match version {
+        for write in &self.writes {
+            put_bytes(&mut out, write.bucket.as_str().as_bytes());
+            put_bytes(&mut out, write.key.as_bytes());
+            let tag = match write.version {
                 Some(_) => VALUE,
-                None if *is_expiry => EXPIRY,
+                None if write.is_expiry => EXPIRY,
                 None => DELETE,
             };
             put_u8(&mut out, tag);
-            if let Some(version) = version {
+            if let Some(version) = &write.version {
                 version.encode(&mut out);
             }
         }

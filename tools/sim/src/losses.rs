@@ -13,7 +13,7 @@ use annulus_node::Node;
 use annulus_protocol::Message;
 use annulus_ring::{Address, Layout, MAX_HALVINGS, NodeId, PartitionId, Topology};
 use annulus_sorting::Gather as _;
-use annulus_storage::{Engine, Replica};
+use annulus_storage::{Engine, Replica, scrub};
 
 use crate::clients::read_value;
 use crate::disk::Disk;
@@ -322,12 +322,16 @@ impl Held {
         };
         let damaged = match damage {
             Damage::Ignored => Default::default(),
-            Damage::Excluded => match replica.scrub(None, usize::MAX) {
+            Damage::Excluded => match scrub::step(&replica, None, usize::MAX) {
                 Ok(scrubbed) => scrubbed.damaged,
                 Err(_) => return held,
             },
         };
-        for partition in replica.partitions().filter(|partition| !damaged.contains(partition)) {
+        for partition in replica
+            .clocks()
+            .partitions()
+            .filter(|partition| !damaged.contains(partition))
+        {
             let clock = replica.clock(partition);
             let parts = smallest.parts_of(partition);
             held.owned.extend(parts.map(|part| (part, clock.clone())));
@@ -402,8 +406,8 @@ impl Held {
 /// The dots of all hints. `None` if they cannot be read.
 fn hinted<E: Engine>(replica: &Replica<E>, layout: &Layout) -> Option<Dots> {
     let (mut dots, smallest) = (Dots::new(), smallest(layout));
-    for owner in replica.hint_summary().into_keys() {
-        for mut hint in replica.hints(owner, 0, usize::MAX).ok()? {
+    for owner in replica.hints().summary().into_keys() {
+        for mut hint in replica.hints().after(owner, 0, usize::MAX).ok()? {
             hint.address.relocate(&smallest);
             dots.entry(hint.address.partition).or_default().union(&hint.dots);
         }

@@ -22,7 +22,7 @@
 //!
 //! Until its epoch is confirmed, a node neither acts as an owner nor exchanges dots:
 //!
-//! - It stores nothing in its replica ([`Store::apply`](crate::data::store::Store::apply)), and does not catch up, hand over hints or delete expired versions.
+//! - It stores nothing in its replica ([`Context::apply`](crate::data::Context::apply)), and does not catch up, hand over hints or delete expired versions.
 //! - Strict requests ignore it. Sloppy reads use its data as that of any [unconfirmed](crate::data::store::confirmation) owner.
 //! - By default, it gives no empty listing unless `r` nodes have answered.
 //! - It keeps sloppy writes as hints for itself, and its sloppy reads show them. Once its epoch is confirmed, it stores them if it still owns

@@ -148,7 +148,7 @@ pub(super) fn consumer_view(cluster: &Cluster, store: &Store, record: &ConsumerR
     Some(ConsumerView {
         name: record.name.clone(),
         updated_ms: record.updated_ms(),
-        behind_bytes: position.and_then(|position| store.replica().history_bytes_from(position)),
+        behind_bytes: position.and_then(|position| store.replica().log().history_bytes_from(position)),
         consumer,
     })
 }

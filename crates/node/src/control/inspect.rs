@@ -214,14 +214,11 @@ fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
             hinted_for: Vec::new(),
         };
     };
+    let copy = own_copy(&mut control.data_path().1, &address);
+    let hints = control.store.replica().hints();
     KeyFinding {
-        copy: own_copy(control.cluster, control.store, control.outbox, &address).map(|object| Outline::of(&object)),
-        hinted: control
-            .store
-            .replica()
-            .hinted(&address)
-            .map(|object| Outline::of(&object))
-            .unwrap_or_default(),
-        hinted_for: control.store.replica().hinted_owners(&address).into_iter().collect(),
+        copy: copy.map(|object| Outline::of(&object)),
+        hinted: hints.joined(&address).map_or_default(|object| Outline::of(&object)),
+        hinted_for: hints.owners_of(&address).into_iter().collect(),
     }
 }

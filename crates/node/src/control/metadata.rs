@@ -132,7 +132,7 @@ fn may_take_ring(control: &Control<'_>, from: NodeId, theirs: &Topology) -> bool
         return is_from_member && !is_left_out && !cluster.is_kept_out();
     }
     // If all members were restored, they may have closed incarnations whose writes only later members have. They begin a new generation instead.
-    is_from_member || !cluster.has_gone_on() || !control.store.has_served_old_ring(cluster, theirs)
+    is_from_member || !cluster.has_gone_on() || !control.store.witness.has_served_old_ring(cluster, theirs)
 }
 
 /// Sends this node's metadata to a peer that has gossiped an earlier edition.
@@ -211,7 +211,7 @@ fn adopt(control: &mut Control<'_>, topology: Arc<Topology>) {
         stage_in_words(&topology),
     );
     control.outbox.log(Severity::Info, text);
-    let has_asked_wrong_owners = control.store.has_served_old_ring(control.cluster, &topology);
+    let has_asked_wrong_owners = control.store.witness.has_served_old_ring(control.cluster, &topology);
     let before = control.cluster.set_topology((id, key), topology);
     control.cluster.note_absent();
     match &before {

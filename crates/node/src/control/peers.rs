@@ -162,7 +162,7 @@ impl ControlPlane {
                         .map(Box::new),
                     revocations_fingerprint: control.catalog.revocations().fingerprint(),
                     losses: control.store.losses(),
-                    has_hints: !control.store.replica().hint_summary().is_empty(),
+                    has_hints: !control.store.replica().hints().is_empty(),
                     vouching: control.cluster.vouching_for(to),
                 };
                 control.outbox.send(to, message);

@@ -35,7 +35,7 @@ impl News {
             && !cluster.is_ring_changing()
             && store.confirmation.is_complete()
             && !store.replica().is_any_recovering()
-            && store.replica().hint_summary().is_empty();
+            && store.replica().hints().is_empty();
         is_settled.then(|| News {
             wall_clock_offset: cluster.time().wall_clock_offset(),
             silent: cluster.silent_members(),

@@ -171,10 +171,7 @@ impl Feeds {
                 let is_logged = pulled.is_complete && !matches!(pull.from, PullFrom::Keys(_));
                 let until = is_logged.then_some(pulled.until);
                 pulled.covered = catch_up.covers(cx.cluster, cx.store, pull.placement, until);
-                pulled.behind = cx
-                    .store
-                    .gaps
-                    .behind_in(cx.cluster, &cx.store.region_lags, pull.placement);
+                pulled.behind = cx.store.behind_in(cx.cluster, pull.placement);
                 if needs_lag && is_logged {
                     pulled.lag = self.majorities.lag(cx.cluster, cx.store, pull.placement);
                 }
@@ -184,7 +181,7 @@ impl Feeds {
             Ok(pulled) => {
                 (pull.from, pull.at_least) = (PullFrom::Log(pulled.until), CausalContext::new());
                 if self.waiting.is_empty() {
-                    self.looked_to = cx.store.replica.log_end();
+                    self.looked_to = cx.store.replica.log().end();
                 }
                 let change = cluster.topology().and_then(Topology::change);
                 let deadline = match change.map(|change| change.stage) {
@@ -258,10 +255,10 @@ impl Feeds {
 
     /// The requests for keys that have changed. The others begin to wait at the end of the log, so that it is read only once for all.
     fn concerned(&mut self, cluster: &Cluster, store: &Store) -> Vec<Asker> {
-        let end = store.replica.log_end();
+        let end = store.replica.log().end();
         let from = std::mem::replace(&mut self.looked_to, end);
         debug_assert!(from <= end, "the log only grows");
-        let changed = store.replica.changed_scopes(from).ok().flatten();
+        let changed = store.replica.changes().scopes(from).ok().flatten();
         let mut concerned = Vec::new();
         for (asker, Waiting { pull, .. }) in &mut self.waiting {
             let scope = [pull.bucket.as_str().as_bytes(), &[0], &pull.prefix].concat();

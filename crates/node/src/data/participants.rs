@@ -93,9 +93,7 @@ fn can_take_part(
 ) -> bool {
     let can_answer = || {
         if owner == cluster.me() {
-            store
-                .confirmation
-                .may_coordinate(cluster, &store.replica, partition, mode)
+            store.may_coordinate(cluster, partition, mode)
         } else {
             cluster.is_reachable(owner) && !cluster.topology().is_some_and(|topology| topology.is_lost(owner))
         }

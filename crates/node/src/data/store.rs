@@ -94,7 +94,7 @@ pub(crate) struct Store {
 
     pub(super) heard: HeardClocks,
     pub(crate) region_lags: RegionLags,
-    pub(super) gaps: Gaps,
+    gaps: Gaps,
     pub(crate) late: LatePeers,
     pub(crate) calm: Calm,
     pub(crate) clients: ClientLoad,
@@ -126,8 +126,8 @@ impl Store {
             gap_since_ms,
             is_whole,
         } = Remembered::load(&replica, cluster)?;
-        replica.set_log_limit(cluster.settings().max_log_entries);
-        witness.end_incarnation(last_incarnation, replica.last_batch());
+        replica.log_mut().set_limit(cluster.settings().max_log_entries);
+        witness.end_incarnation(last_incarnation, replica.log().last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
         let is_member = cluster
             .topology()
@@ -136,7 +136,7 @@ impl Store {
         let mut store = Store {
             durable: Durable::default(),
             fetches: Fetches::default(),
-            stamps: Stamps::continuing(replica.last_stamp()),
+            stamps: Stamps::continuing(replica.log().last_stamp()),
 
             failed: None,
             is_given_up: is_given_up(&replica, has_place),
@@ -152,7 +152,7 @@ impl Store {
             frozen: Frozen::default(),
             frontiers: Frontiers::default(),
             has_leftovers: false,
-            has_own_hints: replica.hint_summary().contains_key(&cluster.me()),
+            has_own_hints: replica.hints().summary().contains_key(&cluster.me()),
             hint_timer: HintTimer::default(),
             heard: HeardClocks::default(),
             region_lags: RegionLags::default(),
@@ -162,7 +162,7 @@ impl Store {
             clients: ClientLoad::IDLE,
             replica,
         };
-        store.durable.begin_incarnation(store.replica.last_batch() + 1);
+        store.durable.begin_incarnation(store.replica.log().last_batch() + 1);
         store.hint_timer.schedule(cluster.now());
         if let Some(topology) = cluster.topology() {
             store.set_layout(topology)?;
@@ -202,7 +202,7 @@ impl Store {
     }
 
     pub(crate) fn set_time(&mut self, wall_millis: u64) {
-        self.replica.set_time(wall_millis);
+        self.replica.log_mut().set_time(wall_millis);
     }
 
     /// If the staged writes are due, applies them as one engine batch, and requests a sync unless one is running.
@@ -215,8 +215,8 @@ impl Store {
         if !self.durable.is_due(now) && staged < MAX_STAGED_BYTES {
             return Commit::NotDue;
         }
-        let has_writes = self.replica.has_writes();
-        self.replica.set_last_stamp(self.stamps.last());
+        let has_writes = self.replica.log().has_writes();
+        self.replica.log_mut().set_last_stamp(self.stamps.last());
         let batch = match self.replica.commit() {
             Ok(batch) => batch,
             Err(error) => {

@@ -163,7 +163,7 @@ pub struct Usage {
 }
 
 pub(super) fn usage(node: &Node) -> Usage {
-    let waiting = node.store.replica().hint_summary();
+    let waiting = node.store.replica().hints().summary();
     let load = node.data.requests.load();
     Usage {
         serves: node.store.readiness(&node.cluster).is_ok(),
@@ -177,7 +177,7 @@ pub(super) fn usage(node: &Node) -> Usage {
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),
         partitions_recovering: node.store.recovering(&node.cluster).len(),
         partitions_unconfirmed: node.store.confirmation.count_unconfirmed(&node.cluster),
-        log_entries: node.store.replica().log_entries(),
+        log_entries: node.store.replica().log().index().entries(),
         waiting_feeds: node.data.feeds.waiting(),
         ring_change: node
             .cluster
@@ -259,8 +259,8 @@ impl MetricsSnapshot {
 
 fn gauges(node: &Node) -> Gauges {
     let usage = usage(node);
-    let waiting = node.store.replica().hint_summary();
-    let stored = node.store.replica().stored_size();
+    let waiting = node.store.replica().hints().summary();
+    let stored = node.store.replica().engine().stored();
     // Nodes that were removed and are stopping, or have stopped, are no trouble.
     let has_left = |member: &MemberState<'_>| {
         let id = member.record.member.id();
@@ -334,7 +334,7 @@ fn count_under_replicated(cluster: &Cluster, store: &Store) -> u64 {
 }
 
 fn peers(node: &Node) -> Vec<PeerGauges> {
-    let hints = node.store.replica().hint_summary();
+    let hints = node.store.replica().hints().summary();
     let mut peers = node.data.catch_up.lags(&node.cluster, &node.store);
     for owner in hints.keys() {
         peers.entry(*owner).or_default();

@@ -6,7 +6,7 @@ use annulus_causality::Instant;
 use annulus_coordinator::{Action, Idempotency, KeyRequest, ListRequest, MAX_PAGE, Request, SourceAnswer, Transaction};
 use annulus_protocol::{Caught, CaughtPart, Message, Question, WireKey, Wish};
 use annulus_ring::{Address, Bucket, Group, Key, NodeId, Placement};
-use annulus_storage::Fetch;
+use annulus_storage::{Fetch, stream};
 
 use super::Node;
 use super::lanes::Lane;
@@ -229,11 +229,17 @@ impl Node {
         let is_here = |address: &&Address| cluster.holds(address.partition);
         match &need.reads {
             Reads::Nothing => Vec::new(),
-            Reads::Key(address) => Vec::from_iter(is_here(&address).then(|| replica.fetch_key(address)).flatten()),
-            Reads::Keys(addresses) => replica.fetch_keys(addresses.iter().filter(is_here).cloned(), MAX_FETCHED_BYTES),
+            Reads::Key(address) => {
+                Vec::from_iter(is_here(&address).then(|| replica.disk().fetch_key(address)).flatten())
+            }
+            Reads::Keys(addresses) => replica
+                .disk()
+                .fetch_keys(addresses.iter().filter(is_here).cloned(), MAX_FETCHED_BYTES),
             Reads::Listing(bucket, start, limit) => {
                 let placement = self.catalog.bucket_config(cluster, bucket).placement;
-                replica.fetch_listing(bucket, placement, start, MAX_PAGE.min(*limit) + 1)
+                replica
+                    .disk()
+                    .fetch_listing(bucket, placement, start, MAX_PAGE.min(*limit) + 1)
             }
             Reads::Sample(placement, from) => fetch_own_sample(cluster, &self.store, *placement, *from),
             Reads::Page(caught) => caught.iter().flat_map(|part| self.fetches_for_part(part)).collect(),
@@ -246,10 +252,10 @@ impl Node {
             CaughtPart::Objects { objects, .. } => {
                 let address = |bucket, key| self.cluster.address(bucket, key, partition.placement).ok();
                 let addresses = objects.iter().filter_map(|object| address(&object.bucket, &object.key));
-                replica.fetch_keys(addresses, MAX_FETCHED_BYTES)
+                replica.disk().fetch_keys(addresses, MAX_FETCHED_BYTES)
             }
             CaughtPart::Streamed { from, until, .. } if self.cluster.holds(*partition) => {
-                replica.fetch_piece(*partition, from, until.as_deref())
+                stream::fetch_piece(replica, *partition, from, until.as_deref())
             }
             _ => Vec::new(),
         }

@@ -30,9 +30,9 @@ impl Node {
     pub(super) fn may_have_to_wait(&self, input: &Input) -> bool {
         let replica = self.store.replica();
         let is_slow = if is_about_one_key(input) {
-            replica.lookups_wait()
+            replica.engine().lookups_wait()
         } else {
-            replica.reads_wait()
+            replica.engine().reads_wait()
         };
         is_slow || !self.lanes.is_empty()
     }
@@ -128,7 +128,7 @@ impl Node {
     }
 
     pub(super) fn on_fetched(&mut self, ticket: Ticket, fetched: Fetched) {
-        self.store.replica().keep(fetched);
+        self.store.replica().engine().keep(fetched);
         if self.store.fetches.on_fetched(self.cluster.now(), ticket)
             && let Some(lane) = self.lanes.end_ticket(ticket)
         {

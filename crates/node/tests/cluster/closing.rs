@@ -12,7 +12,10 @@ use crate::testbed::{SECOND, World, put};
 /// The non-empty clocks on a node's disk.
 pub(crate) fn clocks(world: &World, node: NodeId) -> Vec<CausalContext> {
     let replica = Replica::open(world.engine(node), Partitions::new(64).unwrap()).unwrap();
-    let clocks = replica.partitions().map(|partition| replica.clock(partition).clone());
+    let clocks = replica
+        .clocks()
+        .partitions()
+        .map(|partition| replica.clock(partition).clone());
     clocks.filter(|clock| !clock.is_empty()).collect()
 }
 
@@ -86,6 +89,7 @@ fn no_peer_can_close_a_running_incarnation() {
     let partition = {
         let replica = Replica::open(world.engine(target), Partitions::new(64).unwrap()).unwrap();
         let holding = replica
+            .clocks()
             .partitions()
             .find(|partition| !replica.clock(*partition).is_empty());
         holding.unwrap()

@@ -261,7 +261,7 @@ fn removals_from_a_large_map_leave_no_hints_while_the_owners_suffice() {
     world.advance(10 * SECOND);
     change(&mut world, nodes[0], unset("a")).unwrap();
     world.settle();
-    assert!(world.node(nodes[3]).replica().hint_summary().is_empty());
+    assert!(world.node(nodes[3]).replica().hints().is_empty());
 
     world.start(nodes[2]);
     world.advance(30 * SECOND);
@@ -282,7 +282,7 @@ fn the_hints_for_many_changes_of_a_large_map_take_little_more_room_than_the_map(
             change_sloppily(&mut world, nodes[0], next).unwrap();
         }
     }
-    let hints = world.node(nodes[3]).replica().hint_summary();
+    let hints = world.node(nodes[3]).replica().hints().summary();
     assert!(hints.values().all(|kept| kept.bytes < 200_000), "{hints:?}");
 
     world.kill(nodes[0]);
@@ -300,7 +300,7 @@ fn a_hint_that_was_offered_keeps_its_number() {
     nodes[..2].iter().for_each(|owner| world.cut(*owner, away));
     world.watch.deaf = [(fallback, "HintsWanted")].into_iter().collect();
     world.advance(10 * SECOND);
-    let first_hint = |world: &World| world.node(fallback).replica().hints(away, 0, 0).unwrap()[0].sequence;
+    let first_hint = |world: &World| world.node(fallback).replica().hints().after(away, 0, 0).unwrap()[0].sequence;
     change(&mut world, nodes[0], set("a", "2")).unwrap();
     world.advance(2 * SECOND);
     assert!(sent(&world, "HintsWanted") > 0, "{:?}", world.watch.sent);

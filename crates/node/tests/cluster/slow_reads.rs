@@ -7,8 +7,8 @@ use annulus_coordinator::{
     Answer, ConsumerName, ConsumerSpec, Failure, Level, Operation, Options, Outcome, Request, Since,
 };
 use annulus_ring::{Bucket, Key};
-use annulus_storage::Engine;
 use annulus_storage::engine::{Batch, Space};
+use annulus_storage::{Engine, index_check};
 
 use crate::explanations::{kinds, overview};
 use crate::testbed::{MINUTE, SECOND, World, address, bucket, id, keys_beside, on_key, put, values, within};
@@ -367,7 +367,7 @@ fn the_index_check_after_a_lost_record_fetches_what_it_reads() {
     world.send(node, get("k", all()));
     world.evict(node);
     let is_indexed = |key: &str| engine.get(Space::Index, &address(key).scope()).unwrap().is_some();
-    assert!(is_indexed(&unread) && !world.node(node).replica().is_index_checked());
+    assert!(is_indexed(&unread) && !index_check::is_done(world.node(node).replica()));
     world.advance(SECOND);
     assert!(is_indexed(&kept) && !is_indexed(&unread));
     assert_eq!(world.metric(node, "disk_fetches_total"), 1);

@@ -24,6 +24,7 @@ pub(crate) struct Parting {
 impl Parting {
     /// `stored` are the partitions with data.
     pub(crate) fn new(present: &Layout, next: Layout, stored: impl Iterator<Item = PartitionId>) -> Parting {
+        debug_assert!(next.follows(present), "partitions can only be divided");
         let mut branches = BTreeMap::<_, Vec<_>>::new();
         for branch in next.branches().skip(usize::from(present.partitions().splits())) {
             let from = next.placement_in(present.partitions(), branch);
@@ -58,6 +59,7 @@ impl Parting {
 
     /// The objects of a partition were read up to `stopped`, or to its end.
     pub(crate) fn advance(&mut self, partition: PartitionId, stopped: Option<Bytes>) {
+        debug_assert!(self.unread.contains(&partition), "no object is summed twice");
         if stopped.is_none() {
             self.unread.remove(&partition);
         }
@@ -73,6 +75,7 @@ impl Parting {
 
     /// Adds to the sum of the objects whose next placement is `to`.
     pub(crate) fn add(&mut self, (partition, index): SubRange, to: Placement, by: u64) {
+        debug_assert!(self.branches.contains_key(&partition.placement), "it must be split");
         let sums = self.sums.entry(partition).or_default().entry(to).or_default();
         sums[usize::from(index)] = sums[usize::from(index)].wrapping_add(by);
     }

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use annulus_causality::put_varint;
 use annulus_ring::{Layout, PartitionId};
-use bytes::Bytes;
 
-use super::Replica;
-use crate::engine::{Engine, EngineError, Space};
-use crate::record::{self, put_partition, read_partition};
+use super::{Replica, discard};
+use crate::disk::Disk;
+use crate::engine::{Engine, EngineError};
+use crate::record;
 
 const ABANDONED: &[u8] = b"abandoned";
 
@@ -18,13 +17,46 @@ const ABANDONED: &[u8] = b"abandoned";
 #[derive(Debug, Default)]
 pub(super) struct Abandoned {
     partitions: BTreeSet<PartitionId>,
-    /// Those that [`Replica::discard`] has emptied. Kept only in memory.
+    /// Those that [`discard::step`](super::discard::step) has emptied. Kept only in memory.
     emptied: BTreeSet<PartitionId>,
     /// Whether `partitions` differ from what is stored or staged.
-    pub(super) has_changed: bool,
+    has_changed: bool,
 }
 
 impl Abandoned {
+    pub(super) fn load(disk: &Disk<impl Engine>, layout: &Layout) -> Result<Abandoned, EngineError> {
+        let mut abandoned = Abandoned::default();
+        match disk.load(ABANDONED, record::read_partitions) {
+            // Any of them may have objects.
+            Err(EngineError::Damaged { .. }) => {
+                let placements = layout.branches().flat_map(|branch| [branch, branch.declared()]);
+                abandoned.partitions = placements
+                    .flat_map(|placement| layout.partitions().ids(placement))
+                    .collect();
+                abandoned.has_changed = true;
+            }
+            partitions => abandoned.partitions = partitions?.unwrap_or_default(),
+        }
+        Ok(abandoned)
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
+    /// Call this once for each batch: many partitions are forgotten at once.
+    pub(super) fn stage_if_changed(&mut self, disk: &mut Disk<impl Engine>) {
+        if std::mem::take(&mut self.has_changed) {
+            disk.store_partitions(ABANDONED, &self.partitions);
+        }
+    }
+
+    /// False if a partition without a clock is known to have no objects.
+    pub(super) fn may_have_objects(&self, layout: &Layout, partition: PartitionId) -> bool {
+        !layout.has_branches(partition.placement)
+            || (self.partitions.contains(&partition) && !self.emptied.contains(&partition))
+    }
+
     pub(super) fn add(&mut self, partition: PartitionId) {
         self.has_changed |= self.partitions.insert(partition);
         self.emptied.remove(&partition);
@@ -38,80 +70,28 @@ impl Abandoned {
         let before = self.partitions.len();
         self.partitions.retain(|partition| stays(*partition));
         self.emptied.retain(|partition| stays(*partition));
+        debug_assert!(self.emptied.is_subset(&self.partitions), "only these are emptied");
         self.has_changed |= self.partitions.len() < before;
     }
 }
 
-impl<E: Engine> Replica<E> {
-    /// False if a partition without a clock is known to have no objects.
-    pub(super) fn may_have_objects(&self, partition: PartitionId) -> bool {
-        let Abandoned {
-            partitions, emptied, ..
-        } = &self.abandoned;
-        !self.layout.has_branches(partition.placement)
-            || (partitions.contains(&partition) && !emptied.contains(&partition))
-    }
-
-    /// The abandoned partitions in the `next` layout. Those whose placement gets its first branch are looked for now.
-    pub(super) fn abandoned_in(&self, next: &Layout) -> Result<Abandoned, EngineError> {
-        let mut wholes = self.abandoned.partitions.clone();
-        let numbers: BTreeSet<_> = next.branches().map(|branch| branch.declared()).collect();
-        for placement in numbers.into_iter().filter(|number| !self.layout.has_branches(*number)) {
-            for partition in self.layout.partitions().ids(placement) {
-                if self.clocks.get(partition).is_empty() && self.has_objects(partition)? {
-                    wholes.insert(partition);
-                }
+/// The abandoned partitions in the `next` layout. Those whose placement gets its first branch are looked for now.
+pub(super) fn abandoned_in(replica: &Replica<impl Engine>, next: &Layout) -> Result<Abandoned, EngineError> {
+    let mut wholes = replica.abandoned.partitions.clone();
+    let numbers: BTreeSet<_> = next.branches().map(|branch| branch.declared()).collect();
+    for placement in numbers
+        .into_iter()
+        .filter(|number| !replica.layout.has_branches(*number))
+    {
+        for partition in replica.layout.partitions().ids(placement) {
+            if replica.clocks.get(partition).is_empty() && discard::has_objects(replica, partition)? {
+                wholes.insert(partition);
             }
         }
-        Ok(Abandoned {
-            has_changed: !wholes.is_empty() || self.abandoned.has_changed,
-            partitions: wholes.into_iter().flat_map(|whole| next.parts_of(whole)).collect(),
-            emptied: BTreeSet::new(),
-        })
     }
-
-    pub(super) fn load_abandoned(&mut self) -> Result<(), EngineError> {
-        let decode = |payload| {
-            record::decode(Space::Meta, ABANDONED, payload, |reader| {
-                let count = reader.count(2, "partitions")?;
-                (0..count).map(|_| read_partition(reader)).collect()
-            })
-        };
-        let payload = self.staged.read(&self.engine, Space::Meta, ABANDONED);
-        self.abandoned = match payload.and_then(|payload| payload.map(decode).transpose()) {
-            Ok(partitions) => Abandoned {
-                partitions: partitions.unwrap_or_default(),
-                ..Abandoned::default()
-            },
-            // Any of them may have objects.
-            Err(EngineError::Damaged { .. }) => {
-                let placements = self.layout.branches().flat_map(|branch| [branch, branch.declared()]);
-                Abandoned {
-                    partitions: placements
-                        .flat_map(|placement| self.layout.partitions().ids(placement))
-                        .collect(),
-                    has_changed: true,
-                    ..Abandoned::default()
-                }
-            }
-            Err(error) => return Err(error),
-        };
-        Ok(())
-    }
-
-    /// Stores the set with the next batch: many partitions are forgotten at once.
-    pub(super) fn stage_changed_abandoned(&mut self) {
-        if !std::mem::take(&mut self.abandoned.has_changed) {
-            return;
-        }
-        let (key, partitions) = (Bytes::from_static(ABANDONED), &self.abandoned.partitions);
-        if partitions.is_empty() {
-            return self.staged.delete(Space::Meta, key);
-        }
-        let frame = record::seal(Space::Meta, ABANDONED, |out| {
-            put_varint(out, partitions.len() as u64);
-            partitions.iter().for_each(|partition| put_partition(out, *partition));
-        });
-        self.staged.put(Space::Meta, key, frame);
-    }
+    Ok(Abandoned {
+        has_changed: !wholes.is_empty() || replica.abandoned.has_changed,
+        partitions: wholes.into_iter().flat_map(|whole| next.parts_of(whole)).collect(),
+        emptied: BTreeSet::new(),
+    })
 }

@@ -8,8 +8,10 @@ use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::shared_object_key;
-use super::{ApplyError, Brought, Replica, SCOPE_OFFSET, Source, check_plausible};
+use super::{ApplyError, Replica, SCOPE_OFFSET, check_plausible};
+use crate::clocks::Volume;
 use crate::engine::{Engine, EngineError};
+use crate::log::{Brought, Source};
 use crate::log_index::KeyHash;
 
 /// A delta without its values.
@@ -52,7 +54,7 @@ impl<E: Engine> Replica<E> {
             return false;
         }
         let key = KeyHash::of(&shared_object_key(address)[SCOPE_OFFSET..]);
-        let batches = |dots| self.log_index.batches_of(address.partition, key, dots);
+        let batches = |dots| self.log.index().batches_of(address.partition, key, dots);
         // An earlier coordinator of the same write has added a dot of its own.
         let unseen = clock.difference(seen);
         batches(&unseen).iter().any(|batch| !batches(own).contains(batch))
@@ -121,7 +123,7 @@ impl<E: Engine> Replica<E> {
         dots: &CausalContext,
         source: Source<'_>,
     ) -> Result<Applied, ApplyError> {
-        self.check()?;
+        self.disk.check()?;
         debug_assert!(
             address.partition.is_one_of(self.layout.partitions()),
             "the address must follow the layout"
@@ -178,5 +180,64 @@ impl<E: Engine> Replica<E> {
         let before = self.stored(key)?;
         let joined = before.joined_with(&self.known(partition, key), delta);
         Ok((before, joined))
+    }
+
+    /// Adds the dots of each key to the clock and the log. Returns whether any was new.
+    ///
+    /// While the parts of a divided partition share a clock, the dots are added to all of them.
+    pub(super) fn incorporate<'a>(
+        &mut self,
+        partition: PartitionId,
+        brought: impl IntoIterator<Item = Brought<'a>>,
+    ) -> bool {
+        let sharing = self.dividing.filter(|dividing| dividing.shares_clocks);
+        let whole = sharing.map_or(partition, |dividing| self.layout.whole_in(dividing.from, partition));
+        self.log_dots(partition, whole, brought)
+    }
+
+    /// Adds the dots that `partition` lacks to the clocks of all parts of `whole`, and to the log. Also logs the keys whose versions change
+    /// without a new dot. Returns whether there was a new dot.
+    pub(super) fn log_dots<'a>(
+        &mut self,
+        partition: PartitionId,
+        whole: PartitionId,
+        brought: impl IntoIterator<Item = Brought<'a>>,
+    ) -> bool {
+        debug_assert!(self.layout.is_part_of(partition, whole), "the clock must gain the dots");
+        let mut all = CausalContext::new();
+        let mut received = Volume::default();
+        for brought in brought {
+            let new = brought.dots.difference(self.clocks.get(partition));
+            self.log.add(&self.layout, whole, &brought, &new);
+            if !new.is_empty() {
+                received.add(brought.volume(&new));
+                all.union(&new);
+            }
+        }
+        // Add all dots at once: streamed objects arrive in key order, and would otherwise split the clock into many small ranges.
+        if !all.is_empty() {
+            self.layout
+                .parts_of(whole)
+                .for_each(|part| self.clocks.receive(part, &all, received));
+        }
+        !all.is_empty()
+    }
+
+    /// Closes actors: all of their writes are incorporated, and there will be no new ones.
+    pub fn close(&mut self, partition: PartitionId, closed: &CausalContext) {
+        debug_assert!(
+            closed.spans().all(|span| span.is_closed()),
+            "only whole actors can be closed"
+        );
+        self.join_clock(partition, closed);
+    }
+
+    /// Adds dots without keys. Everything that belongs to them must be stored.
+    pub(super) fn join_clock(&mut self, partition: PartitionId, clock: &CausalContext) {
+        let new = clock.difference(self.clocks.get(partition));
+        if !new.is_empty() {
+            self.clocks.add(partition, &new);
+            self.log.join(partition, new);
+        }
     }
 }

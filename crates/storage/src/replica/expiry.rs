@@ -2,21 +2,20 @@
 //! scan of all objects.
 //!
 //! A record's key is the expiry time followed by the object's key. Its value is empty. Damage may leave records that do not match
-//! their object; [`Replica::check_expiry`] corrects them. Records change in the same batch as their object. Objects without an
+//! their object; [`correct`] mends them. Records change in the same batch as their object. Objects without an
 //! expiry have none.
 
-use annulus_ring::Placement;
 use std::ops::ControlFlow;
 
 use annulus_causality::Object;
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::Address;
+use annulus_ring::{Address, Placement};
 use bytes::Bytes;
 
 use super::keys::address_of;
 use super::{Replica, object_key};
+use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
-use crate::staged::Staged;
 
 /// An object with an expired version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,16 +33,16 @@ impl Expiring {
 }
 
 /// Updates the index if the object's first expiry has changed.
-pub(super) fn stage(staged: &mut Staged, object_key: &Bytes, before: Option<u64>, after: &Object) {
+pub(super) fn stage(disk: &mut Disk<impl Engine>, object_key: &Bytes, before: Option<u64>, after: &Object) {
     let after = after.first_expiry();
     if before == after {
         return;
     }
     if let Some(expires) = before {
-        staged.delete(Space::Expiry, key(expires, object_key));
+        disk.delete(Space::Expiry, key(expires, object_key));
     }
     if let Some(expires) = after.filter(|_| before.is_none() || !planted(Mutant::ExpiryForgotten)) {
-        staged.put(Space::Expiry, key(expires, object_key), Bytes::new());
+        disk.put(Space::Expiry, key(expires, object_key), Bytes::new());
     }
 }
 
@@ -60,67 +59,67 @@ fn key(expires: u64, object_key: &[u8]) -> Bytes {
     [&(expires | kind).to_be_bytes()[..], object_key].concat().into()
 }
 
-impl<E: Engine> Replica<E> {
-    /// Returns up to `limit` eventual objects with a version that expires before `until` (milliseconds since the Unix epoch), earliest
-    /// first. Continues after `after`, if given.
-    ///
-    /// Staged changes are not included.
-    pub fn expiring(&self, after: Option<&Expiring>, until: u64, limit: usize) -> Result<Vec<Expiring>, EngineError> {
-        self.expiring_of_kind(0, after, until.min(STRONG), limit)
-    }
+/// Returns up to `limit` eventual objects with a version that expires before `until` (milliseconds since the Unix epoch), earliest
+/// first. Continues after `after`, if given.
+///
+/// Staged changes are not included.
+pub fn eventual_keys(
+    replica: &Replica<impl Engine>,
+    after: Option<&Expiring>,
+    until: u64,
+    limit: usize,
+) -> Result<Vec<Expiring>, EngineError> {
+    expiring_of_kind(replica, 0, after, until.min(STRONG), limit)
+}
 
-    /// The same for strong keys.
-    pub fn expiring_strong(
-        &self,
-        after: Option<&Expiring>,
-        until: u64,
-        limit: usize,
-    ) -> Result<Vec<Expiring>, EngineError> {
-        self.expiring_of_kind(STRONG, after, until | STRONG, limit)
-    }
+/// The same for strong keys.
+pub fn strong_keys(
+    replica: &Replica<impl Engine>,
+    after: Option<&Expiring>,
+    until: u64,
+    limit: usize,
+) -> Result<Vec<Expiring>, EngineError> {
+    expiring_of_kind(replica, STRONG, after, until | STRONG, limit)
+}
 
-    fn expiring_of_kind(
-        &self,
-        kind: u64,
-        after: Option<&Expiring>,
-        until: u64,
-        limit: usize,
-    ) -> Result<Vec<Expiring>, EngineError> {
-        self.check()?;
-        let mut from = after.map_or(kind.to_be_bytes().to_vec(), |after| after.key().to_vec());
-        // The smallest key after it.
-        from.extend(after.map(|_| 0));
-        let mut found = Vec::new();
-        let mut visit = |key: &[u8], _: &[u8]| {
-            let expires = key
-                .first_chunk()
-                .map_or(0, |expires| u64::from_be_bytes(*expires) & !kind);
-            let object_key = Bytes::copy_from_slice(key.get(8..).unwrap_or_default());
-            // Skip invalid keys: they do no harm.
-            let address = address_of(&object_key, &self.layout);
-            found.extend(address.map(|address| Expiring { address, expires }));
-            if found.len() < limit {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        };
-        self.engine
-            .scan(Space::Expiry, &from, Some(&until.to_be_bytes()), &mut visit)?;
-        Ok(found)
-    }
+fn expiring_of_kind(
+    replica: &Replica<impl Engine>,
+    kind: u64,
+    after: Option<&Expiring>,
+    until: u64,
+    limit: usize,
+) -> Result<Vec<Expiring>, EngineError> {
+    replica.disk.check()?;
+    let mut from = after.map_or(kind.to_be_bytes().to_vec(), |after| after.key().to_vec());
+    // The smallest key after it.
+    from.extend(after.map(|_| 0));
+    let mut found = Vec::new();
+    let mut visit = |key: &[u8], _: &[u8]| {
+        let expires = key
+            .first_chunk()
+            .map_or(0, |expires| u64::from_be_bytes(*expires) & !kind);
+        let object_key = Bytes::copy_from_slice(key.get(8..).unwrap_or_default());
+        // Skip invalid keys: they do no harm.
+        let address = address_of(&object_key, &replica.layout);
+        found.extend(address.map(|address| Expiring { address, expires }));
+        if found.len() < limit {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    };
+    let until = until.to_be_bytes();
+    replica.engine().scan(Space::Expiry, &from, Some(&until), &mut visit)?;
+    debug_assert!(found.is_sorted_by_key(|next| next.expires), "the earliest is first");
+    Ok(found)
+}
 
-    /// Corrects a record of the expiry index that does not match its object.
-    pub fn check_expiry(&mut self, expiring: &Expiring) -> Result<(), EngineError> {
-        let object = self.read(&expiring.address)?;
-        stage(
-            &mut self.staged,
-            &object_key(&expiring.address),
-            Some(expiring.expires),
-            &object,
-        );
-        Ok(())
-    }
+/// Corrects a record of the expiry index that does not match its object.
+pub fn correct(replica: &mut Replica<impl Engine>, expiring: &Expiring) -> Result<(), EngineError> {
+    let object = replica.read(&expiring.address)?;
+    let key = object_key(&expiring.address);
+    stage(&mut replica.disk, &key, Some(expiring.expires), &object);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -138,13 +137,13 @@ mod tests {
         let address = Address::new(bucket, name, Placement::anywhere(3), partitions);
         let mut replica = Replica::open(MemoryEngine::new(), partitions).unwrap();
         for record in [key(5, &object_key(&address)), Bytes::from_static(b"no key")] {
-            replica.staged.put(Space::Expiry, record, Bytes::new());
+            replica.disk.put(Space::Expiry, record, Bytes::new());
         }
         replica.commit().unwrap();
-        let found = replica.expiring(None, u64::MAX, 9).unwrap();
+        let found = eventual_keys(&replica, None, u64::MAX, 9).unwrap();
         assert_eq!(found, [Expiring { address, expires: 5 }]);
-        replica.check_expiry(&found[0]).unwrap();
+        correct(&mut replica, &found[0]).unwrap();
         replica.commit().unwrap();
-        assert_eq!(replica.expiring(None, u64::MAX, 9), Ok(Vec::new()));
+        assert_eq!(eventual_keys(&replica, None, u64::MAX, 9), Ok(Vec::new()));
     }
 }

@@ -2,44 +2,29 @@
 //!
 //! These are guesses. If one is wrong, the call waits for the disk, and its result is the same.
 
-use annulus_ring::{Address, Bucket, PartitionId, Placement, scope};
-use bytes::Bytes;
+use annulus_ring::{Address, Bucket, Placement, scope};
 
-use super::{LogPosition, Replica, object_key};
+use super::object_key;
+use crate::disk::Disk;
 use crate::engine::fetch::up_to;
-use crate::engine::{Engine, Fetch, Fetched, Space};
-use crate::fingerprint::sub_ranges;
+use crate::engine::{Engine, Fetch, Space};
+use crate::log::LogPosition;
 use crate::{index, log, record};
 
 /// The size of a usual record of the index, or entry of the log.
 const NAME_BYTES: usize = 64;
 
 /// No more is fetched of one range of objects. What the engine does not keep of it is still in the system's cache.
-const MAX_RANGE_BYTES: usize = 64 << 20;
+pub(super) const MAX_RANGE_BYTES: usize = 64 << 20;
 
-impl<E: Engine> Replica<E> {
-    /// Whether reads have lately waited for the disk. If not, there is nothing to fetch.
-    pub fn reads_wait(&self) -> bool {
-        self.engine.reads_wait()
-    }
-
-    /// The same for [`Replica::fetch_key`].
-    pub fn lookups_wait(&self) -> bool {
-        self.engine.lookups_wait()
-    }
-
-    /// Takes what a fetch has read.
-    pub fn keep(&self, fetched: Fetched) {
-        self.engine.keep(fetched);
-    }
-
-    /// For [`Replica::read`] and [`Replica::apply`].
+impl<E: Engine> Disk<E> {
+    /// For [`Replica::read`](crate::Replica::read) and [`Replica::apply`](crate::Replica::apply).
     pub fn fetch_key(&self, address: &Address) -> Option<Fetch> {
         let key = object_key(address);
-        self.engine.fetch(Space::Object, &key).or_else(|| {
+        self.engine().fetch(Space::Object, &key).or_else(|| {
             // The index must confirm that a missing key was not lost.
-            let fetch = self.engine.fetch(Space::Index, &index::scope_of(&key))?;
-            matches!(record::read(&self.engine, Space::Object, &key), Ok(None)).then_some(fetch)
+            let fetch = self.engine().fetch(Space::Index, &index::scope_of(&key))?;
+            matches!(record::read(self.engine(), Space::Object, &key), Ok(None)).then_some(fetch)
         })
     }
 
@@ -49,55 +34,25 @@ impl<E: Engine> Replica<E> {
         up_to(max_bytes, fetches)
     }
 
-    /// For [`Replica::list`].
+    /// For [`Replica::list`](crate::Replica::list).
     pub fn fetch_listing(&self, bucket: &Bucket, placement: Placement, start: &[u8], limit: usize) -> Vec<Fetch> {
-        let (from, bytes) = (scope(placement, bucket, start), limit.saturating_mul(NAME_BYTES));
-        self.engine
-            .fetch_range(Space::Index, &from, None, bytes.min(MAX_RANGE_BYTES))
+        let keys = limit.min(MAX_RANGE_BYTES / NAME_BYTES);
+        self.fetch_index(&scope(placement, bucket, start), keys)
     }
 
-    /// For a look at so many keys of the whole index, as in [`Replica::deleted_keys`].
+    /// For a look at so many keys of the whole index, as in [`crate::deleted::keys`].
     pub fn fetch_index(&self, from: &[u8], keys: usize) -> Vec<Fetch> {
-        self.engine.fetch_range(Space::Index, from, None, keys * NAME_BYTES)
+        self.engine().fetch_range(Space::Index, from, None, keys * NAME_BYTES)
     }
 
-    /// For [`Replica::changes`].
+    /// For [`Changes::read`](crate::Changes::read).
     pub fn fetch_changes(&self, from: LogPosition, limit: usize) -> Vec<Fetch> {
-        self.engine
+        self.engine()
             .fetch_range(Space::Log, &log::key(from.batch), None, limit * NAME_BYTES)
     }
 
-    /// For [`Replica::stream`], which reads a whole sub-range when it enters or skips it.
-    pub fn fetch_stream(&self, partition: PartitionId, from: Option<&Bytes>, max_bytes: usize) -> Vec<Fetch> {
-        let start_of = |index| self.sub_range_start(partition, index);
-        let ahead = (0..sub_ranges(self.layout.partitions()))
-            .filter(|index| from.is_none_or(|from| *from < start_of(index + 1)));
-        if let (Some(from), Some(index)) = (from, ahead.clone().next())
-            && start_of(index) < *from
-        {
-            // Twice as much, because engines also count the headers of records.
-            let (until, bytes) = (start_of(index + 1), max_bytes.saturating_mul(2));
-            return self.engine.fetch_range(Space::Object, from, Some(&until), bytes);
-        }
-        let ours = self.fingerprints(partition);
-        let (mut fetches, mut bytes) = (Vec::new(), 0);
-        let is_shared = self.layout.has_branches(partition.placement);
-        for index in ahead.filter(|index| ours[*index] != 0 || is_shared) {
-            let [from, until] = [index, index + 1].map(start_of);
-            let more = self.fetch_piece(partition, &from, Some(&until));
-            bytes += more.iter().map(Fetch::bytes).sum::<usize>();
-            fetches.extend(more);
-            if bytes >= max_bytes {
-                break;
-            }
-        }
-        fetches
-    }
-
-    /// For [`Replica::apply_streamed`].
-    pub fn fetch_piece(&self, partition: PartitionId, from: &[u8], until: Option<&[u8]>) -> Vec<Fetch> {
-        let end = self.partition_end(partition);
-        self.engine
-            .fetch_range(Space::Object, from, until.or(Some(&end)), MAX_RANGE_BYTES)
+    /// For a scan of objects that ends after about so many bytes.
+    pub(super) fn fetch_objects(&self, from: &[u8], until: Option<&[u8]>, bytes: usize) -> Vec<Fetch> {
+        self.engine().fetch_range(Space::Object, from, until, bytes)
     }
 }

@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, put_u8, put_varint};
-use annulus_ring::{Address, Group, PartitionId, Placement};
+use annulus_ring::{Address, Group, Placement};
 use bytes::Bytes;
 
-use super::{ApplyError, Replica, Source};
+use super::{ApplyError, Replica};
+use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
+use crate::log::Source;
 use crate::record;
-use crate::transaction::{Frontier, KeyWrite, Writes};
+use crate::transaction::{Frontier, Writes};
 
 /// The key of a state is this, and the group.
 const STATE: &[u8] = b"group/";
@@ -51,13 +53,13 @@ pub struct GroupEntry {
     pub data: Bytes,
 }
 
-impl<E: Engine> Replica<E> {
+impl<E: Engine> Disk<E> {
     /// Reads all groups, without staged changes.
     pub fn groups(&self) -> Result<BTreeMap<Group, StoredGroup>, EngineError> {
         self.check()?;
         let mut groups = BTreeMap::<Group, StoredGroup>::new();
         for prefix in [STATE, ENTRY] {
-            self.engine.scan(Space::Meta, prefix, None, &mut |key, frame| {
+            self.engine().scan(Space::Meta, prefix, None, &mut |key, frame| {
                 let Some(name) = key.strip_prefix(prefix) else {
                     return ControlFlow::Break(());
                 };
@@ -82,13 +84,13 @@ impl<E: Engine> Replica<E> {
     pub fn put_group(&mut self, group: Group, state: Option<&GroupState>) {
         let key = Bytes::from([STATE, &[group.placement.number(), group.index]].concat());
         let Some(state) = state else {
-            return self.staged.delete(Space::Meta, key);
+            return self.delete(Space::Meta, key);
         };
         let frame = record::seal_sized(Space::Meta, &key, 32 + state.rest.len(), |out| {
             state.recency.into_iter().for_each(|number| put_varint(out, number));
             put_bytes(out, &state.rest);
         });
-        self.staged.put(Space::Meta, key, frame);
+        self.put(Space::Meta, key, frame);
     }
 
     /// Stages an entry under a number that is greater than those of all stored ones.
@@ -100,14 +102,16 @@ impl<E: Engine> Replica<E> {
             put_u8(out, u8::from(entry.is_config));
             put_bytes(out, &entry.data);
         });
-        self.staged.put(Space::Meta, key, frame);
+        self.put(Space::Meta, key, frame);
     }
 
     /// Stages the deletion of an entry.
     pub fn delete_entry(&mut self, group: Group, sequence: u64) {
-        self.staged.delete(Space::Meta, entry_key(group, sequence));
+        self.delete(Space::Meta, entry_key(group, sequence));
     }
+}
 
+impl<E: Engine> Replica<E> {
     /// Stages the writes of an entry, except for those that catching up has brought already.
     ///
     /// # Errors
@@ -115,25 +119,20 @@ impl<E: Engine> Replica<E> {
     pub fn apply_writes(&mut self, group: Group, writes: Writes) -> Result<(), ApplyError> {
         let (after, mut result) = (writes.after.clone(), Ok(()));
         let partition = group.partition(self.layout.partitions());
-        for (
-            dot,
-            KeyWrite {
-                bucket,
-                key,
-                version,
-                is_expiry,
-            },
-        ) in writes.with_dots(group)
-        {
-            let address = Address::new(bucket, key, group.placement, self.layout.partitions());
+        for (dot, write) in writes.with_dots(group) {
+            let address = Address::new(write.bucket, write.key, group.placement, self.layout.partitions());
             let applied = if address.partition != partition {
                 Err(ApplyError::Misplaced { partition })
             } else if self.clock(partition).contains(dot) {
                 Ok(())
             } else {
-                let versions = version.map(|version| (dot, version)).into_iter().collect();
+                let versions = write.version.map(|version| (dot, version)).into_iter().collect();
                 let delta = Object::new(versions, after.dots_until(group, dot.counter));
-                let source = if is_expiry { Source::Expiry } else { Source::Unknown };
+                let source = if write.is_expiry {
+                    Source::Expiry
+                } else {
+                    Source::Unknown
+                };
                 self.apply_delta(&address, delta, &CausalContext::from_iter([dot]), source)
                     .map(drop)
             };
@@ -146,18 +145,6 @@ impl<E: Engine> Replica<E> {
     #[doc(hidden)]
     pub fn assume(&mut self, group: Group, frontier: &Frontier) {
         self.join_clock(group.partition(self.layout.partitions()), &frontier.dots(group));
-    }
-
-    /// Removes a partition with all its objects, at once.
-    pub fn erase(&mut self, partition: PartitionId) -> Result<(), EngineError> {
-        self.forget(partition);
-        self.discard_range(
-            &[partition.placement],
-            &self.sub_range_start(partition, 0),
-            &self.partition_end(partition),
-            usize::MAX,
-        )
-        .map(drop)
     }
 }
 

@@ -4,11 +4,10 @@ use std::ops::ControlFlow;
 
 use annulus_causality::{put_bytes, put_varint};
 use annulus_ring::{Dividing, Layout, Partitions};
-use bytes::Bytes;
 
-use super::{CLOCKS, Replica};
+use super::abandoned::abandoned_in;
+use super::{Replica, splitting};
 use crate::engine::{Engine, EngineError, Space};
-use crate::record;
 
 const LAYOUT: &[u8] = b"layout";
 /// A split that was not prepared has about this much in memory at a time.
@@ -40,12 +39,12 @@ impl<E: Engine> Replica<E> {
     }
 
     /// Sets the layout. Partitions with data can only be divided. That rewrites no object: each part inherits the clock and the log of the
-    /// whole. A split reads all objects of its placement, unless it was [prepared](Replica::prepare_split).
+    /// whole. A split reads all objects of its placement, unless it was [prepared](crate::splitting::step).
     ///
     /// # Errors
     /// If the replica stores data, and the layout does not [follow](Layout::follows) the present one. Nothing was changed.
     pub fn set_layout(&mut self, layout: &Layout) -> Result<(), LayoutError> {
-        self.check()?;
+        self.disk.check()?;
         if *layout == self.layout {
             return Ok(());
         }
@@ -53,7 +52,7 @@ impl<E: Engine> Replica<E> {
         if layout.follows(&self.layout) {
             // This is necessary even without data: the parts must not use a dot that was already allocated in the whole partition.
             self.divide(layout)?;
-        } else if !self.is_empty()? {
+        } else if !is_empty(self)? {
             return Err(if layout.with_partitions(stored).follows(&self.layout) {
                 LayoutError::OtherPartitions {
                     stored: stored.count(),
@@ -64,7 +63,7 @@ impl<E: Engine> Replica<E> {
             });
         }
         self.layout = layout.clone();
-        self.clear_shelf();
+        self.shelf.clear();
         self.stage_layout();
         Ok(())
     }
@@ -75,76 +74,52 @@ impl<E: Engine> Replica<E> {
     }
 
     fn divide(&mut self, layout: &Layout) -> Result<(), EngineError> {
-        self.expect_layout(layout);
-        while self.unprepared_partitions() > 0 {
-            self.prepare_split(READ_BYTES)?;
+        splitting::expect(self, layout);
+        while splitting::unprepared(self) > 0 {
+            splitting::step(self, READ_BYTES)?;
         }
-        self.abandoned = self.abandoned_in(layout)?;
+        self.abandoned = abandoned_in(self, layout)?;
         self.clocks.divide(layout);
         self.fingerprints.divide(layout.partitions());
-        self.log_index.divide(layout);
-        self.history.divide(layout);
-        self.divide_recovering(layout);
+        self.log.divide(layout);
+        self.recovering.divide(layout);
         self.unchecked.divide(layout);
         for whole in self.known_ranges.divide(layout) {
-            self.stage_known_ranges(whole);
-            layout.parts_of(whole).for_each(|part| self.stage_known_ranges(part));
+            self.known_ranges.stage(&mut self.disk, whole);
+            layout
+                .parts_of(whole)
+                .for_each(|part| self.known_ranges.stage(&mut self.disk, part));
         }
         self.streams.clear();
         // Earlier log records have changes of the whole partitions' fingerprints. After a checkpoint, no restart replays them.
-        self.checkpoint_wanted = true;
+        self.clocks.want_checkpoint();
         Ok(())
-    }
-
-    /// Whether the replica has no clock, log entry, hint or object.
-    fn is_empty(&self) -> Result<bool, EngineError> {
-        let mut is_empty = self.clocks.len() == 0 && self.log_index.len() == 0 && self.hints.bytes() == 0;
-        for space in [Space::Object, Space::Hint] {
-            self.engine.scan(space, &[], None, &mut |_, _| {
-                is_empty = false;
-                ControlFlow::Break(())
-            })?;
-        }
-        Ok(is_empty)
     }
 
     pub(super) fn load_layout(&mut self) -> Result<(), EngineError> {
-        let payload = self.staged.read(&self.engine, Space::Meta, LAYOUT)?;
-        self.layout_known = payload.is_some();
-        if let Some(payload) = payload {
-            self.layout = record::decode(Space::Meta, LAYOUT, payload, |reader| {
-                let mut count = || Ok(u32::try_from(reader.varint("partitions")?).unwrap_or(0));
-                let (original, now) = (count()?, count()?);
-                let partitions = Partitions::new(original)
-                    .ok()
-                    .and_then(|original| original.halved_to(now));
-                let partitions = partitions.ok_or_else(|| reader.malformed("partitions"))?;
-                if reader.is_empty() {
-                    return Ok(Layout::from(partitions));
-                }
-                Layout::decode_splits(partitions, &reader.bytes("splits")?).ok_or_else(|| reader.malformed("splits"))
-            })?;
+        let stored = self.disk.load(LAYOUT, |reader| {
+            let mut count = || Ok(u32::try_from(reader.varint("partitions")?).unwrap_or(0));
+            let (original, now) = (count()?, count()?);
+            let partitions = Partitions::new(original)
+                .ok()
+                .and_then(|original| original.halved_to(now));
+            let partitions = partitions.ok_or_else(|| reader.malformed("partitions"))?;
+            if reader.is_empty() {
+                return Ok(Layout::from(partitions));
+            }
+            Layout::decode_splits(partitions, &reader.bytes("splits")?).ok_or_else(|| reader.malformed("splits"))
+        })?;
+        self.is_layout_stored = stored.is_some();
+        if let Some(layout) = stored {
+            self.layout = layout;
         }
         Ok(())
-    }
-
-    /// The clocks are stored in the same batch as the layout, so they belong to its partitions. Otherwise they count as damaged.
-    pub(super) fn check_layout_of_clocks(&self) -> Result<(), EngineError> {
-        let mut partitions = self.clocks.partitions();
-        match partitions.find(|partition| !partition.is_one_of(self.layout.partitions())) {
-            None => Ok(()),
-            Some(partition) => Err(record::damaged(
-                Space::Meta,
-                CLOCKS,
-                format!("there is no partition {partition}"),
-            )),
-        }
     }
 
     pub(super) fn stage_layout(&mut self) {
         let partitions = self.layout.partitions();
         let counts = [partitions.original(), partitions].map(|partitions| u64::from(partitions.count()));
-        let frame = record::seal(Space::Meta, LAYOUT, |out| {
+        self.disk.store(LAYOUT, |out| {
             counts.into_iter().for_each(|count| put_varint(out, count));
             if partitions.splits() > 0 {
                 let mut splits = Vec::new();
@@ -152,9 +127,21 @@ impl<E: Engine> Replica<E> {
                 put_bytes(out, &splits);
             }
         });
-        self.staged.put(Space::Meta, Bytes::from_static(LAYOUT), frame);
-        self.layout_known = true;
+
+        self.is_layout_stored = true;
     }
+}
+
+/// Whether the replica has no clock, log entry, hint or object.
+fn is_empty(replica: &Replica<impl Engine>) -> Result<bool, EngineError> {
+    let mut is_empty = replica.clocks.len() == 0 && replica.log.index().entries() == 0 && replica.hints.bytes() == 0;
+    for space in [Space::Object, Space::Hint] {
+        replica.engine().scan(space, &[], None, &mut |_, _| {
+            is_empty = false;
+            ControlFlow::Break(())
+        })?;
+    }
+    Ok(is_empty)
 }
 
 #[cfg(test)]
@@ -165,6 +152,7 @@ mod tests {
 
     use super::*;
     use crate::engine::memory::MemoryEngine;
+    use crate::scrub;
 
     #[test]
     fn clocks_of_another_layout_count_as_damaged() {
@@ -184,12 +172,12 @@ mod tests {
         replica.apply(&address, delta, &dots).unwrap();
         let foreign = Partitions::default().id(Placement::anywhere(3), 1000);
         replica.clocks.set(foreign, dots);
-        replica.checkpoint_wanted = true;
+
         replica.commit().unwrap();
 
         let replica = Replica::open(engine, partitions).unwrap();
         assert!(replica.is_recovering(address.partition));
-        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+        assert!(scrub::step(&replica, None, usize::MAX).unwrap().damaged.is_empty());
         assert_eq!(replica.read(&address).unwrap().versions().len(), 1);
     }
 }

@@ -2,7 +2,7 @@
 
 use annulus_ring::{Bucket, Placement};
 
-use super::Replica;
+use super::{Replica, index_check};
 use crate::engine::{Engine, EngineError};
 use crate::index::{self, BucketQuery, Lists, Page, Query};
 
@@ -18,7 +18,6 @@ impl<E: Engine> Replica<E> {
         limit: usize,
         wall_ms: u64,
     ) -> Result<Page, EngineError> {
-        self.check()?;
         let query = Query {
             bucket,
             placement,
@@ -39,7 +38,6 @@ impl<E: Engine> Replica<E> {
         start: &[u8],
         limit: usize,
     ) -> Result<Page, EngineError> {
-        self.check()?;
         self.list_page(Query {
             bucket,
             placement,
@@ -58,7 +56,6 @@ impl<E: Engine> Replica<E> {
         start: &[u8],
         limit: usize,
     ) -> Result<Page, EngineError> {
-        self.check()?;
         self.list_page(Query {
             bucket,
             placement,
@@ -70,8 +67,9 @@ impl<E: Engine> Replica<E> {
     }
 
     fn list_page(&self, query: Query<'_>) -> Result<Page, EngineError> {
-        let mut page = index::list(&self.engine, &self.staged, &self.hints, query)?;
-        self.keep_existing(&mut page, query)?;
+        self.disk.check()?;
+        let mut page = index::list(&self.disk, &self.hints, query)?;
+        index_check::keep_existing(self, &mut page, query)?;
         Ok(page)
     }
 
@@ -85,13 +83,13 @@ impl<E: Engine> Replica<E> {
         wanted: &dyn Fn(&Bucket) -> bool,
         wall_ms: u64,
     ) -> Result<(Vec<Bucket>, bool), EngineError> {
-        self.check()?;
+        self.disk.check()?;
         let query = BucketQuery {
             placement,
             after,
             limit,
             wall_ms,
         };
-        index::list_buckets(&self.engine, &self.staged, &self.hints, query, wanted)
+        index::list_buckets(&self.disk, &self.hints, query, wanted)
     }
 }

@@ -4,63 +4,53 @@
 //! Without the shelf, recovery would read all objects of all these partitions in one step.
 
 use annulus_causality::CausalContext;
-use annulus_ring::PartitionId;
+use annulus_ring::{Layout, PartitionId, PartitionMap};
 
-use super::Replica;
 use super::keys::partition_of;
-use crate::engine::Engine;
 use crate::fingerprint::SUB_RANGES;
 
 /// What was known of a partition when it was forgotten.
 #[derive(Debug)]
 pub(super) struct Shelved {
-    clock: CausalContext,
-    fingerprints: [u64; SUB_RANGES],
+    pub(super) clock: CausalContext,
+    pub(super) fingerprints: [u64; SUB_RANGES],
 }
 
-impl<E: Engine> Replica<E> {
-    /// [`Replica::forget`] for a partition that this node has stored until now, so that its clock is known to match its objects.
-    pub fn shelve(&mut self, partition: PartitionId) {
-        // The group of a strong partition may be founded again, and the shelf keeps no known ranges.
-        let may_return = !partition.placement.is_strong() && self.known_ranges.record(partition).is_none();
-        let (clock, fingerprints) = (self.clock(partition).clone(), self.fingerprints(partition));
-        self.forget(partition);
-        if may_return && !clock.is_empty() {
-            self.shelf.insert(partition, Shelved { clock, fingerprints });
-        }
+/// The partitions that were [shelved](crate::Replica::shelve).
+#[derive(Debug, Default)]
+pub struct Shelf(PartitionMap<Shelved>);
+
+impl Shelf {
+    pub(super) fn put(&mut self, partition: PartitionId, shelved: Shelved) {
+        debug_assert!(!partition.placement.is_strong(), "its group may be founded again");
+        self.0.insert(partition, shelved);
+    }
+
+    pub(super) fn take(&mut self, partition: PartitionId) -> Option<Shelved> {
+        self.0.remove(partition)
     }
 
     /// Drops all shelved clocks. Partitions that return are then read again.
-    pub fn clear_shelf(&mut self) {
-        self.shelf = Default::default();
+    pub fn clear(&mut self) {
+        self.0 = Default::default();
     }
 
     /// Drops the shelved clocks in which an incarnation of `node` before `below` is open.
     ///
     /// Call this before the owners close those incarnations. If they have lost one of the writes, each side would then take the other's value for deleted.
-    pub fn drop_open_from_shelf(&mut self, node: u64, below: u64) {
+    pub fn drop_open(&mut self, node: u64, below: u64) {
         let is_closed = |clock: &CausalContext| clock.before(node, below).spans().all(|span| span.is_closed());
-        let kept = self.shelf.take_all().filter(|(_, shelved)| is_closed(&shelved.clock));
-        self.shelf.extend(kept);
+        let kept = self.0.take_all().filter(|(_, shelved)| is_closed(&shelved.clock));
+        self.0.extend(kept);
     }
 
     /// Call this when an object's record changes. The shelved clock and fingerprints then no longer match the objects.
-    pub(super) fn drop_from_shelf(&mut self, object_key: &[u8]) {
-        if !self.shelf.is_empty()
-            && let Some(partition) = partition_of(object_key, &self.layout)
+    #[inline]
+    pub(super) fn on_changed(&mut self, layout: &Layout, object_key: &[u8]) {
+        if !self.0.is_empty()
+            && let Some(partition) = partition_of(object_key, layout)
         {
-            self.shelf.remove(partition);
+            self.0.remove(partition);
         }
-    }
-
-    /// Restores the shelved clock and fingerprints. Returns false if there are none.
-    pub(super) fn take_from_shelf(&mut self, partition: PartitionId) -> bool {
-        let Some(Shelved { clock, fingerprints }) = self.shelf.remove(partition) else {
-            return false;
-        };
-        self.clocks.set(partition, clock);
-        self.fingerprints.set(partition, fingerprints);
-        self.checkpoint_wanted = true;
-        true
     }
 }

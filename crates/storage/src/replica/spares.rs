@@ -9,9 +9,8 @@ use std::ops::{Bound, ControlFlow};
 use annulus_causality::{CausalContext, Object};
 use bytes::Bytes;
 
-use super::Replica;
-use super::catch_up::read_object;
-use super::keys::partition_of;
+use super::reading::read_object;
+use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
 use crate::record;
 
@@ -76,78 +75,82 @@ impl Spares {
 
     fn insert(&mut self, key: Bytes, spare: Spare) {
         self.bytes += spare.bytes(&key);
-        self.by_key.insert(key, spare);
+        let earlier = self.by_key.insert(key, spare);
+        debug_assert!(earlier.is_none(), "the bytes of a spare are counted once");
     }
-}
 
-impl<E: Engine> Replica<E> {
     /// Loads as many spares as fit into memory.
-    pub(super) fn load_spares(&mut self) -> Result<(), EngineError> {
-        self.spares = Spares {
+    pub(super) fn load(&mut self, disk: &mut Disk<impl Engine>) -> Result<(), EngineError> {
+        *self = Spares {
             unloaded_from: Some(Bytes::new()),
             ..Spares::default()
         };
-        self.load_more_spares(usize::MAX)
+        self.load_more(disk, usize::MAX)
     }
 
     /// Loads some spares if there is room again. Call it just after a commit, when the engine has all of them.
-    pub(super) fn refill_spares(&mut self) -> Result<(), EngineError> {
-        self.load_more_spares(LOOKED_AT)
+    pub(super) fn refill(&mut self, disk: &mut Disk<impl Engine>) -> Result<(), EngineError> {
+        debug_assert!(disk.has_nothing_staged(), "the scan sees only committed spares");
+        self.load_more(disk, LOOKED_AT)
     }
 
     /// Looks at the next spares on the disk. Loads the intact ones, and drops the others.
-    fn load_more_spares(&mut self, mut most: usize) -> Result<(), EngineError> {
-        let (spares, staged) = (&mut self.spares, &mut self.staged);
-        let Some(from) = spares.unloaded_from.as_ref().filter(|_| !spares.is_full()) else {
+    fn load_more(&mut self, disk: &mut Disk<impl Engine>, mut most: usize) -> Result<(), EngineError> {
+        let Some(from) = self.unloaded_from.as_ref().filter(|_| !self.is_full()) else {
             return Ok(());
         };
-        let mut stopped = None;
-        self.engine
+        let (mut stopped, mut damaged) = (None, Vec::new());
+        disk.engine()
             .scan(Space::Meta, &name_of(from), Some(AFTER_PREFIX), &mut |name, sealed| {
                 let key = Bytes::copy_from_slice(&name[PREFIX.len()..]);
-                if most == 0 || spares.is_full() {
+                if most == 0 || self.is_full() {
                     stopped = Some(key);
                     return ControlFlow::Break(());
                 }
                 most -= 1;
-                if !spares.by_key.contains_key(&key) {
+                if !self.by_key.contains_key(&key) {
                     match Spare::open(name, Bytes::copy_from_slice(sealed)) {
-                        Some(spare) => spares.insert(key, spare),
-                        None => staged.delete(Space::Meta, Bytes::copy_from_slice(name)),
+                        Some(spare) => self.insert(key, spare),
+                        None => damaged.push(Bytes::copy_from_slice(name)),
                     }
                 }
                 ControlFlow::Continue(())
             })?;
-        spares.unloaded_from = stopped;
+        damaged.into_iter().for_each(|name| disk.delete(Space::Meta, name));
+        self.unloaded_from = stopped;
         Ok(())
     }
 
     /// The spare of a key's record.
-    pub(super) fn spare(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        if !self.spares.may_be_unloaded(key) {
-            return Ok(self.spares.by_key.get(key).map(|spare| spare.frame.clone()));
+    pub(super) fn get(&self, disk: &Disk<impl Engine>, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if !self.may_be_unloaded(key) {
+            return Ok(self.by_key.get(key).map(|spare| spare.frame.clone()));
         }
         let name = name_of(key);
-        let sealed = self.staged.read_frame(&self.engine, Space::Meta, &name)?;
+        let sealed = disk.read_frame(Space::Meta, &name)?;
         Ok(sealed.and_then(|sealed| Some(Spare::open(&name, sealed)?.frame)))
     }
 
     /// The spares of the records in `from <= key < until`.
-    pub(super) fn spares_in(&self, from: &[u8], until: &[u8]) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
+    pub(super) fn range(
+        &self,
+        disk: &Disk<impl Engine>,
+        from: &[u8],
+        until: &[u8],
+    ) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
         let until = until.max(from);
         let loaded = self
-            .spares
             .by_key
             .range::<[u8], _>((Bound::Included(from), Bound::Excluded(until)));
         let mut frames: BTreeMap<_, _> = loaded.map(|(key, spare)| (key.clone(), spare.frame.clone())).collect();
-        let Some(first) = self.spares.unloaded_from.as_deref().filter(|first| *first < until) else {
+        let Some(first) = self.unloaded_from.as_deref().filter(|first| *first < until) else {
             return Ok(frames);
         };
         let (from, until) = (name_of(from.max(first)), name_of(until));
-        self.engine
+        disk.engine()
             .scan(Space::Meta, &from, Some(&until), &mut |name, sealed| {
                 // A staged spare can be left out, because its record is staged too.
-                if !self.staged.changes(Space::Meta, name)
+                if !disk.is_staged(Space::Meta, name)
                     && let Some(spare) = Spare::open(name, Bytes::copy_from_slice(sealed))
                 {
                     frames.insert(Bytes::copy_from_slice(&name[PREFIX.len()..]), spare.frame);
@@ -158,65 +161,57 @@ impl<E: Engine> Replica<E> {
     }
 
     /// Call this when `frame` becomes the record of `object`.
-    pub(super) fn stage_spare(&mut self, key: &[u8], object: &Object, frame: &Bytes) {
-        self.drop_spare(key);
+    pub(super) fn stage(&mut self, disk: &mut Disk<impl Engine>, key: &[u8], object: &Object, frame: &Bytes) {
+        self.remove(disk, key);
         if !object.versions().is_empty() || object.context().is_empty() {
             return;
         }
-        let name = name_of(key);
-        let sealed = record::seal(Space::Meta, &name, |out| out.extend_from_slice(frame));
-        self.staged.put(Space::Meta, name, sealed);
-        self.spares.added += 1;
+        disk.store(name_of(key), |out| out.extend_from_slice(frame));
+        self.added += 1;
         // Copies, because key and frame may be parts of larger buffers.
         let key = Bytes::copy_from_slice(key);
-        if self.spares.is_full() {
-            let earlier = self.spares.unloaded_from.take().filter(|from| *from < key);
-            self.spares.unloaded_from = earlier.or(Some(key));
+        if self.is_full() {
+            let earlier = self.unloaded_from.take().filter(|from| *from < key);
+            self.unloaded_from = earlier.or(Some(key));
         } else {
             let (frame, context) = (Bytes::copy_from_slice(frame), object.context().clone());
-            self.spares.insert(key, Spare { frame, context });
+            self.insert(key, Spare { frame, context });
         }
     }
 
-    pub(super) fn drop_spare(&mut self, key: &[u8]) {
-        let is_stored = match self.spares.by_key.remove(key) {
+    pub(super) fn remove(&mut self, disk: &mut Disk<impl Engine>, key: &[u8]) {
+        let is_stored = match self.by_key.remove(key) {
             Some(spare) => {
-                self.spares.bytes -= spare.bytes(key);
+                self.bytes -= spare.bytes(key);
+                debug_assert_eq!(self.bytes == 0, self.by_key.is_empty(), "only spares use memory");
                 true
             }
-            None => self.spares.may_be_unloaded(key) && self.spare(key) != Ok(None),
+            None => self.may_be_unloaded(key) && self.get(disk, key) != Ok(None),
         };
         if is_stored {
-            self.staged.delete(Space::Meta, name_of(key));
+            disk.delete(Space::Meta, name_of(key));
         }
     }
 
-    /// Drops some of the spares that are no longer needed. The next call goes on after them.
-    pub(super) fn drop_unneeded_spares(&mut self) {
-        if self.spares.by_key.is_empty() {
+    /// Drops some of the spares that are no longer needed. The next call goes on after them. `is_needed` gets a key, and the writes that its record deletes.
+    pub(super) fn drop_unneeded(
+        &mut self,
+        disk: &mut Disk<impl Engine>,
+        is_needed: impl Fn(&[u8], &CausalContext) -> bool,
+    ) {
+        if self.by_key.is_empty() {
             return;
         }
-        let most = LOOKED_AT + 2 * std::mem::take(&mut self.spares.added);
-        let after = (
-            Bound::Excluded(std::mem::take(&mut self.spares.looked_at)),
-            Bound::Unbounded,
-        );
-        let next: Vec<_> = self.spares.by_key.range(after).take(most).collect();
-        let unneeded = next.iter().filter(|(key, spare)| !self.needs_spare(key, spare));
+        let most = LOOKED_AT + 2 * std::mem::take(&mut self.added);
+        let after = (Bound::Excluded(std::mem::take(&mut self.looked_at)), Bound::Unbounded);
+        let next: Vec<_> = self.by_key.range(after).take(most).collect();
+        let unneeded = next.iter().filter(|(key, spare)| !is_needed(key, &spare.context));
         let unneeded: Vec<Bytes> = unneeded.map(|(key, _)| Bytes::clone(key)).collect();
         // With fewer, this was the end, and the next call begins again.
         if let Some((last, _)) = next.get(most - 1) {
-            self.spares.looked_at = Bytes::clone(last);
+            self.looked_at = Bytes::clone(last);
         }
-        unneeded.iter().for_each(|key| self.drop_spare(key));
-    }
-
-    fn needs_spare(&self, key: &[u8], spare: &Spare) -> bool {
-        partition_of(key, &self.layout).is_some_and(|partition| {
-            let clock = self.clocks.get(partition);
-            let is_handed_over = clock.is_empty() && !self.is_recovering(partition);
-            !is_handed_over && !spare.context.is_subset(clock)
-        })
+        unneeded.iter().for_each(|key| self.remove(disk, key));
     }
 }
 

@@ -141,7 +141,7 @@ pub(crate) fn run<E: OnDisk>() {
 fn write(mut replica: Replica<impl Engine>, last: u64, incarnation: u64, behaviour: Behaviour) {
     let mut random = StdRng::seed_from_u64(incarnation);
     let (written, to_sync) = mpsc::sync_channel(random.random_range(0..8));
-    let mut syncer = replica.syncer();
+    let mut syncer = replica.engine().syncer();
     std::thread::spawn(move || {
         while let Ok(number) = to_sync.recv() {
             let number = to_sync.try_iter().last().unwrap_or(number);
@@ -174,14 +174,19 @@ fn write_batch(replica: &mut Replica<impl Engine>, number: u64, actor: Actor) {
         let delta = before.write(dot, version, None, ConflictPolicy::Siblings);
         let dots = CausalContext::from_iter([dot]);
         if key == 0 {
-            let hinted = replica.hint(OWNER_AWAY, &address, &dots, delta.clone(), number);
+            let hinted = replica
+                .hints_mut()
+                .add(OWNER_AWAY, &address, &dots, delta.clone(), number);
             hinted.expect("the hint is taken");
         }
         replica.apply(&address, delta, &dots).expect("it is applied");
     }
-    let hints = replica.hints(OWNER_AWAY, 0, usize::MAX).expect("hints are read");
+    let hints = replica
+        .hints()
+        .after(OWNER_AWAY, 0, usize::MAX)
+        .expect("hints are read");
     if hints.len() as u64 > HINTS_KEPT {
-        replica.forget_hint(OWNER_AWAY, hints[0].sequence);
+        replica.hints_mut().forget(OWNER_AWAY, hints[0].sequence);
     }
     replica.put_meta("last", &number.to_be_bytes());
     assert_eq!(replica.commit().expect("it is committed"), Some(number));
@@ -294,12 +299,15 @@ fn check_log(replica: &Replica<impl Engine>, last: u64) {
         next += 1;
         ControlFlow::Continue(())
     };
-    replica.log_since(0, visit).expect("the log is read");
+    replica.changes().visit_batches(0, visit).expect("the log is read");
     assert_eq!(next, last + 1, "the log ends with batch {last}");
 }
 
 fn check_hints(replica: &Replica<impl Engine>, last: u64) {
-    let hints = replica.hints(OWNER_AWAY, 0, usize::MAX).expect("hints are read");
+    let hints = replica
+        .hints()
+        .after(OWNER_AWAY, 0, usize::MAX)
+        .expect("hints are read");
     let batches = hints.iter().map(|hint| hint.expires_wall_ms).collect::<Vec<_>>();
     let expected = last.saturating_sub(HINTS_KEPT) + 1..=last;
     assert_eq!(batches, expected.collect::<Vec<_>>(), "the hints after batch {last}");

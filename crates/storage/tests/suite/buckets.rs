@@ -54,7 +54,10 @@ fn buckets_are_listed_if_they_have_a_live_key() {
     replica.apply(&staged, delta, &dots).unwrap();
     let hinted = address("hinted", "k", 3);
     let (delta, dots) = write(&mut replica, &hinted, version(None));
-    replica.hint(NodeId(7), &hinted, &dots, delta, u64::MAX).unwrap();
+    replica
+        .hints_mut()
+        .add(NodeId(7), &hinted, &dots, delta, u64::MAX)
+        .unwrap();
 
     let wanted = |bucket: &Bucket| bucket.as_str() != "declared";
     let (mut listed, mut after) = (Vec::new(), None);

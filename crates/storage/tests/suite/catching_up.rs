@@ -8,7 +8,9 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine, Replica, SUB_RANGES, StreamRequest, Streamed, StreamedPart, Supplied, Supply};
+use annulus_storage::{
+    Engine, Replica, SUB_RANGES, StreamRequest, Streamed, StreamedPart, Supplied, Supply, scrub, stream, supply,
+};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -124,7 +126,7 @@ impl Side {
     fn new(node: u64) -> Side {
         let engine = MemoryEngine::new();
         let mut replica = Replica::open(engine.clone(), partitions()).unwrap();
-        replica.set_log_limit(LOG_LIMIT);
+        replica.log_mut().set_limit(LOG_LIMIT);
         Side {
             engine,
             replica,
@@ -144,14 +146,14 @@ impl Side {
     fn forget_stream(&mut self) {
         self.answer = None;
         self.streams_from = None;
-        self.replica.abandon_stream(PARTITION);
+        stream::abandon(&mut self.replica, PARTITION);
     }
 
     fn reopen(&mut self) {
         self.replica.commit().unwrap();
         self.forget_stream();
         self.replica = Replica::open(self.engine.clone(), partitions()).unwrap();
-        self.replica.set_log_limit(LOG_LIMIT);
+        self.replica.log_mut().set_limit(LOG_LIMIT);
         self.actor.incarnation += 1;
     }
 
@@ -308,7 +310,7 @@ impl World {
     fn ask_log(&mut self, at: usize, from: usize, max_bytes: usize) -> bool {
         self.adopt_closed(at, from);
         let theirs = self.sides[at].clock().clone();
-        match self.sides[from].replica.supply(PARTITION, &theirs, max_bytes).unwrap() {
+        match supply::read(&self.sides[from].replica, PARTITION, &theirs, max_bytes).unwrap() {
             Supply::LogShort => false,
             Supply::Objects { clock, objects, .. } => {
                 self.sides[at].answer = Some(Answer::Supply(clock, objects));
@@ -323,7 +325,7 @@ impl World {
         if self.sides[at].streams_from.is_some_and(|other| other != from) {
             self.sides[at].forget_stream();
         }
-        let request = self.sides[at].replica.stream_request(PARTITION);
+        let request = stream::request(&self.sides[at].replica, PARTITION);
         let StreamRequest {
             from: cursor,
             fingerprints,
@@ -331,10 +333,14 @@ impl World {
         if cursor.is_none() {
             self.sides[at].gone = self.gone(from);
         }
-        let part = self.sides[from]
-            .replica
-            .stream(PARTITION, cursor.as_ref(), &fingerprints, &mut { max_bytes })
-            .unwrap();
+        let part = stream::read(
+            &self.sides[from].replica,
+            PARTITION,
+            cursor.as_ref(),
+            &fingerprints,
+            &mut { max_bytes },
+        )
+        .unwrap();
         self.sides[at].answer = Some(Answer::Stream(fingerprints, part));
         self.sides[at].streams_from = Some(from);
     }
@@ -446,7 +452,7 @@ impl World {
             batch.put(Space::Object, record, frame);
         }
         side.engine.apply(batch).unwrap();
-        let damaged = side.replica.scrub(None, usize::MAX).unwrap().damaged;
+        let damaged = scrub::step(&side.replica, None, usize::MAX).unwrap().damaged;
         assert_eq!(damaged, BTreeSet::from([PARTITION]), "a scrub finds the damage");
         let before = side.clock().clone();
         side.replica.recover(PARTITION).unwrap();
@@ -456,7 +462,7 @@ impl World {
     }
 
     fn check_scrub(&self, at: usize) {
-        let scrubbed = self.sides[at].replica.scrub(None, usize::MAX).unwrap();
+        let scrubbed = scrub::step(&self.sides[at].replica, None, usize::MAX).unwrap();
         assert_eq!((scrubbed.damaged, scrubbed.next), (BTreeSet::new(), None));
     }
 

@@ -3,7 +3,7 @@
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Cause, Done, LogPosition, LoggedChanges, Replica, SUB_RANGES};
+use annulus_storage::{Cause, Done, LogPosition, LoggedChanges, Replica, SUB_RANGES, stream};
 
 const ACTOR: Actor = Actor {
     node: 1,
@@ -42,7 +42,8 @@ impl Log {
     fn changes(&self, from: LogPosition, limit: usize) -> Option<LoggedChanges> {
         let bucket = Bucket::parse("b").unwrap();
         self.replica
-            .changes(&bucket, Placement::anywhere(3), b"k", from, limit, &|_| true)
+            .changes()
+            .read(&bucket, Placement::anywhere(3), b"k", from, limit, &|_| true)
             .unwrap()
     }
 
@@ -56,15 +57,15 @@ impl Log {
 #[test]
 fn changes_are_named_in_order_with_their_kind() {
     let mut log = Log::new();
-    let start = log.replica.log_end();
-    log.replica.set_time(1000);
+    let start = log.replica.log().end();
+    log.replica.log_mut().set_time(1000);
     log.write("k1", Some(None));
     log.write("other", Some(None));
     log.write("k2", Some(Some(2000)));
     log.write("k3", Some(Some(9000)));
     assert_eq!(log.seen(start), [], "nothing is committed yet");
     log.replica.commit().unwrap();
-    log.replica.set_time(3000);
+    log.replica.log_mut().set_time(3000);
     log.write("k1", None);
     log.write("k2", None);
     log.write("k3", None);
@@ -83,7 +84,7 @@ fn changes_are_named_in_order_with_their_kind() {
 #[test]
 fn a_reader_can_stop_and_continue_at_every_entry() {
     let mut log = Log::new();
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     for round in 0..4 {
         for key in 0..round {
             log.write(&format!("k{key}"), Some(None));
@@ -102,13 +103,13 @@ fn a_reader_can_stop_and_continue_at_every_entry() {
         }
     }
     assert_eq!(pieces, whole.changes);
-    assert_eq!(position, log.replica.log_end());
+    assert_eq!(position, log.replica.log().end());
 }
 
 #[test]
 fn a_position_outside_the_history_is_refused() {
     let mut log = Log::new();
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     log.replica.set_history_limit_bytes(20_000);
     for key in 0..1000 {
         log.write(&format!("k{key}"), Some(None));
@@ -128,18 +129,22 @@ fn a_position_outside_the_history_is_refused() {
 #[test]
 fn records_stay_for_readers_after_all_owners_have_the_writes() {
     let mut log = Log::new();
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     log.write("k1", Some(None));
     log.replica.commit().unwrap();
     let partition = Log::address("k1").partition;
     for _ in 0..3 {
         let everywhere = log.replica.clock(partition).clone();
-        log.replica.release_log(partition, &everywhere);
+        log.replica.log_mut().release(partition, &everywhere);
         log.replica.trim_log();
         log.replica.commit().unwrap();
     }
     log.replica.reload().unwrap();
-    assert_eq!(log.replica.log_entries(), 0, "they are not read again for other owners");
+    assert_eq!(
+        log.replica.log().index().entries(),
+        0,
+        "they are not read again for other owners"
+    );
     assert_eq!(log.seen(start), [("k1".to_owned(), Done::Written)]);
     log.replica.trim_log();
     assert_eq!(log.replica.commit().unwrap(), None, "an idle replica writes nothing");
@@ -153,16 +158,13 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
     sender.write("k1", Some(None));
     sender.write("k1", None);
     sender.replica.commit().unwrap();
-    let start = receiver.replica.log_end();
+    let start = receiver.replica.log().end();
     let nothing = [0; SUB_RANGES];
-    let piece = sender
-        .replica
-        .stream(partition, None, &[1; SUB_RANGES], &mut (1 << 20))
-        .unwrap();
+    let piece = stream::read(&sender.replica, partition, None, &[1; SUB_RANGES], &mut (1 << 20)).unwrap();
     receiver.replica.apply_streamed(partition, &nothing, piece).unwrap();
     receiver.replica.commit().unwrap();
-    let next = receiver.replica.log_end();
-    let gaps = |log: &Log, from| log.replica.gaps_from(from).collect::<Vec<_>>();
+    let next = receiver.replica.log().end();
+    let gaps = |log: &Log, from| log.replica.log().gaps_from(from).collect::<Vec<_>>();
     assert_eq!(
         (gaps(&receiver, start), gaps(&receiver, next)),
         (vec![partition], vec![])
@@ -192,37 +194,40 @@ fn what_a_reader_needs_survives_a_restart() {
             log.replica.commit().unwrap();
             let partition = Log::address(&format!("k{key}")).partition;
             let everywhere = log.replica.clock(partition).clone();
-            log.replica.release_log(partition, &everywhere);
+            log.replica.log_mut().release(partition, &everywhere);
             log.replica.trim_log();
         }
     };
     for _ in 0..2 {
-        places.push(log.replica.log_end());
+        places.push(log.replica.log().end());
         write(&mut log, 10);
     }
-    log.replica.retain_history(Some(places[1].batch), 1 << 20);
+    log.replica.log_mut().retain_history(Some(places[1].batch), 1 << 20);
     write(&mut log, 500);
     assert_eq!(log.changes(places[0], 9), None, "nobody needs these records");
     assert_eq!(log.seen(places[1]).len(), 510);
-    assert!(log.replica.history_bytes_from(places[1]) > Some(20_000));
+    assert!(log.replica.log().history_bytes_from(places[1]) > Some(20_000));
     log.replica.reload().unwrap();
     write(&mut log, 1);
     assert_eq!(log.seen(places[1]).len(), 511);
-    log.replica.retain_history(None, 1 << 20);
+    log.replica.log_mut().retain_history(None, 1 << 20);
     write(&mut log, 1);
     assert_eq!(log.changes(places[1], 9), None);
-    assert_eq!(log.replica.history_bytes_from(places[1]), None);
+    assert_eq!(log.replica.log().history_bytes_from(places[1]), None);
 }
 
 #[test]
 fn changes_have_the_time_at_which_they_were_logged() {
     let mut log = Log::new();
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     for time in [1000, 2000] {
-        log.replica.set_time(time);
+        log.replica.log_mut().set_time(time);
         log.write("k", None);
-        assert_eq!(log.replica.staged_change(&Log::address("k")).unwrap().logged_ms, time);
-        log.replica.set_time(time + 500);
+        assert_eq!(
+            log.replica.changes().last_staged(&Log::address("k")).unwrap().logged_ms,
+            time
+        );
+        log.replica.log_mut().set_time(time + 500);
         log.replica.commit().unwrap();
     }
     let changes = log.changes(start, usize::MAX).unwrap().changes;
@@ -238,8 +243,8 @@ fn only_a_nodes_own_removal_is_an_expiry() {
     log.write("k-client", Some(Some(10)));
     let expired = CausalContext::from_iter([log.write("k-node", Some(Some(10)))]);
     log.replica.commit().unwrap();
-    let start = log.replica.log_end();
-    log.replica.set_time(1000);
+    let start = log.replica.log().end();
+    log.replica.log_mut().set_time(1000);
     log.write("k-client", None);
     let dot = log.replica.next_dot(address.partition, ACTOR);
     let delta = log.replica.read(&address).unwrap().expire(dot, &expired, 1000);
@@ -255,7 +260,7 @@ fn only_a_nodes_own_removal_is_an_expiry() {
 #[test]
 fn further_dots_of_a_write_are_no_removal() {
     let (mut log, address) = (Log::new(), Log::address("k"));
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     let [own, further, of_retry] = [1, 2, 3].map(|node| Dot::new(Actor { node, incarnation: 1 }, 1));
     let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
     let delta = log
@@ -285,7 +290,7 @@ fn further_dots_of_a_write_are_no_removal() {
 #[test]
 fn a_merge_is_told_from_the_writes_that_come_with_it() {
     let (mut log, address) = (Log::new(), Log::address("k"));
-    let start = log.replica.log_end();
+    let start = log.replica.log().end();
     let [sibling, merge] = [1, 2].map(|node| Dot::new(Actor { node, incarnation: 1 }, 1));
     let version = Version::new("v".into(), None, Vec::new(), Timestamp::default(), None);
     let versions = vec![(sibling, version.clone()), (merge, version)];

@@ -106,7 +106,7 @@ fn write_until_killed<E: OnDisk>() {
     let round = round.parse::<u64>().unwrap();
     let mut random = StdRng::seed_from_u64(round);
     let mut replica = open::<E>(Path::new(&directory));
-    let mut syncer = replica.syncer();
+    let mut syncer = replica.engine().syncer();
     loop {
         let number = 1 + last_batch(&replica);
         let actor = Actor {
@@ -212,7 +212,8 @@ fn check_batches(replica: &Replica<impl Engine>, last: u64) {
     }
     let mut next = 1;
     replica
-        .log_since(0, &mut |batch| {
+        .changes()
+        .visit_batches(0, &mut |batch| {
             assert_eq!((batch.number, batch.entries.len() as u64), (next, KEYS_PER_BATCH));
             next += 1;
             ControlFlow::Continue(())

@@ -4,7 +4,7 @@
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Dividing, Key, Layout, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Replica, Supply};
+use annulus_storage::{Replica, Supply, scrub, splitting, supply};
 use proptest::prelude::*;
 
 const REPLICAS: usize = 3;
@@ -60,7 +60,7 @@ impl Node {
         if phase > 0 {
             self.replica.set_layout(&self.next).unwrap();
         }
-        self.replica.expect_layout(&self.next);
+        splitting::expect(&mut self.replica, &self.next);
         let dividing = |shares_clocks| Dividing {
             from: whole(),
             shares_clocks,
@@ -101,7 +101,7 @@ fn catch_up(nodes: &mut [Node], at: usize, from: usize) {
     for partition in all_partitions(nodes[at].replica.layout()) {
         loop {
             let theirs = nodes[at].replica.clock(partition).clone();
-            let supply = nodes[from].replica.supply(partition, &theirs, 200).unwrap();
+            let supply = supply::read(&nodes[from].replica, partition, &theirs, 200).unwrap();
             let Supply::Objects { clock, objects, more } = supply else {
                 panic!("the log of a divided partition has all writes of the whole");
             };
@@ -173,7 +173,7 @@ proptest! {
                     }
                 }
                 Step::Restart(at) => nodes[at].restart(),
-                Step::Prepare(at) => nodes[at].replica.prepare_split(100).unwrap(),
+                Step::Prepare(at) => splitting::step(&mut nodes[at].replica, 100).unwrap(),
             }
         }
         nodes.iter_mut().for_each(|node| node.enter(3));
@@ -189,7 +189,7 @@ proptest! {
                 prop_assert_eq!(node.replica.clock(partition), nodes[0].replica.clock(partition));
                 prop_assert_eq!(node.replica.fingerprints(partition), nodes[0].replica.fingerprints(partition));
             }
-            let scrubbed = node.replica.scrub(None, usize::MAX).unwrap();
+            let scrubbed = scrub::step(&node.replica, None, usize::MAX).unwrap();
             prop_assert!(scrubbed.damaged.is_empty(), "the fingerprints match the objects");
         }
     }

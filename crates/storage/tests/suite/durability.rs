@@ -6,7 +6,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, NodeId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Engine, Space};
-use annulus_storage::{ApplyError, EngineError, HintError, LayoutError, MAX_COUNTER, Replica};
+use annulus_storage::{ApplyError, EngineError, HintError, LayoutError, MAX_COUNTER, Replica, expiry, index_check};
 
 const ACTOR: Actor = Actor {
     node: 7,
@@ -66,7 +66,8 @@ fn engine_with_a_record_in_every_space() -> MemoryEngine {
     let mut replica = open(&engine).unwrap();
     let (dot, delta) = write(&mut replica, "k", None);
     replica
-        .hint(NodeId(1), &address("k"), &CausalContext::from_iter([dot]), delta, 1)
+        .hints_mut()
+        .add(NodeId(1), &address("k"), &CausalContext::from_iter([dot]), delta, 1)
         .unwrap();
     replica.put_meta("name", b"bytes");
     replica.commit().unwrap();
@@ -198,7 +199,7 @@ fn a_range_of_dots_is_one_log_entry() {
         entries.extend(batch.entries);
         ControlFlow::Continue(())
     };
-    replica.log_since(0, visit).unwrap();
+    replica.changes().visit_batches(0, visit).unwrap();
     assert_eq!(entries.len(), 1);
     assert_eq!(entries[0].counters, 3..=MAX_COUNTER);
 }
@@ -232,7 +233,10 @@ fn hints_are_bounded_for_each_owner() {
     let dots = CausalContext::from_iter([dot]);
     let mut taken = 0;
     let error = loop {
-        match replica.hint(NodeId(1), &address("k"), &dots, delta.clone(), 100) {
+        match replica
+            .hints_mut()
+            .add(NodeId(1), &address("k"), &dots, delta.clone(), 100)
+        {
             Ok(_) => taken += 1,
             Err(error) => break error,
         }
@@ -250,17 +254,18 @@ fn hints_are_bounded_for_each_owner() {
     );
     assert!((2..=5).contains(&taken), "{taken}");
     replica
-        .hint(NodeId(2), &address("k"), &dots, Object::default(), 100)
+        .hints_mut()
+        .add(NodeId(2), &address("k"), &dots, Object::default(), 100)
         .unwrap();
-    assert!(replica.hint_summary()[&NodeId(1)].bytes <= 1000);
-    assert_eq!(replica.overdue_hints(99), []);
-    let overdue = replica.overdue_hints(100);
+    assert!(replica.hints().summary()[&NodeId(1)].bytes <= 1000);
+    assert_eq!(replica.hints().overdue(99), []);
+    let overdue = replica.hints().overdue(100);
     assert_eq!(overdue.len(), taken + 1);
     overdue
         .iter()
-        .for_each(|hint| replica.forget_hint(hint.owner, hint.sequence));
+        .for_each(|hint| replica.hints_mut().forget(hint.owner, hint.sequence));
     assert_eq!(replica.size().hint_bytes, 0);
-    assert!(replica.hint_summary().is_empty());
+    assert!(replica.hints().is_empty());
 }
 
 #[test]
@@ -270,7 +275,8 @@ fn a_damaged_hint_does_not_block_the_others() {
     let dots = CausalContext::new();
     let hint = |replica: &mut Replica<MemoryEngine>| {
         replica
-            .hint(NodeId(1), &address("k"), &dots, Object::default(), 100)
+            .hints_mut()
+            .add(NodeId(1), &address("k"), &dots, Object::default(), 100)
             .unwrap();
         replica.commit().unwrap();
     };
@@ -278,28 +284,28 @@ fn a_damaged_hint_does_not_block_the_others() {
     damage(&engine, Space::Hint);
     hint(&mut replica);
     assert!(
-        replica.hinted(&address("k")).is_err(),
+        replica.hints().joined(&address("k")).is_err(),
         "a damaged hint does not read as absent"
     );
-    assert_eq!(replica.drop_damaged_hints(), [Some(NodeId(1))]);
-    replica.hinted(&address("k")).unwrap();
-    assert_eq!(replica.hints(NodeId(1), 0, 0).unwrap().len(), 1);
+    assert_eq!(replica.hints_mut().drop_damaged(), [Some(NodeId(1))]);
+    replica.hints().joined(&address("k")).unwrap();
+    assert_eq!(replica.hints().after(NodeId(1), 0, 0).unwrap().len(), 1);
     replica.commit().unwrap();
-    let last = replica.hints(NodeId(1), 0, 0).unwrap()[0].sequence;
+    let last = replica.hints().after(NodeId(1), 0, 0).unwrap()[0].sequence;
     damage(&engine, Space::Hint);
 
     let mut replica = open(&engine).unwrap();
-    assert!(replica.hint_summary().is_empty());
+    assert!(replica.hints().is_empty());
     hint(&mut replica);
-    assert_eq!(replica.drop_damaged_hints(), [Some(NodeId(1))]);
+    assert_eq!(replica.hints_mut().drop_damaged(), [Some(NodeId(1))]);
     replica.commit().unwrap();
-    let left = open(&engine).unwrap().hints(NodeId(1), 0, 0).unwrap();
+    let left = open(&engine).unwrap().hints().after(NodeId(1), 0, 0).unwrap();
     assert_eq!(left.len(), 1);
     assert!(
         left[0].sequence > last,
         "the damaged hint's sequence number is not used again"
     );
-    assert_eq!(replica.drop_damaged_hints(), []);
+    assert_eq!(replica.hints_mut().drop_damaged(), []);
 }
 
 #[test]
@@ -335,7 +341,7 @@ fn recovery_rebuilds_the_indexes_of_a_partition() {
             .keys,
         [address("k").key]
     );
-    assert_eq!(replica.expiring(None, 99, 9).unwrap().len(), 1);
+    assert_eq!(expiry::eventual_keys(&replica, None, 99, 9).unwrap().len(), 1);
     assert!(replica.read(&address("absent")).unwrap().versions().is_empty());
 }
 
@@ -379,12 +385,12 @@ fn a_vanished_key_is_absent_and_not_listed_after_recovery() {
     let expected = [beside, address("elsewhere").key];
     assert_eq!(listed(&replica), expected, "although the index still has the key");
     assert!(replica.read(&lost).unwrap().versions().is_empty());
-    while !replica.is_index_checked() {
-        replica.check_index(1).unwrap();
+    while !index_check::is_done(&replica) {
+        index_check::step(&mut replica, 1).unwrap();
     }
     replica.commit().unwrap();
     let replica = open(&engine).unwrap();
-    assert!(replica.is_index_checked());
+    assert!(index_check::is_done(&replica));
     assert_eq!(listed(&replica), expected);
     assert!(replica.read(&lost).unwrap().versions().is_empty());
 }
@@ -395,15 +401,17 @@ fn forgetting_a_hint_twice_does_not_drop_a_newer_one() {
     let mut replica = open(&engine).unwrap();
     let dots = CausalContext::new();
     replica
-        .hint(NodeId(1), &address("k"), &dots, Object::default(), 100)
+        .hints_mut()
+        .add(NodeId(1), &address("k"), &dots, Object::default(), 100)
         .unwrap();
-    let first = replica.hints(NodeId(1), 0, 0).unwrap()[0].sequence;
-    replica.forget_hint(NodeId(1), first);
+    let first = replica.hints().after(NodeId(1), 0, 0).unwrap()[0].sequence;
+    replica.hints_mut().forget(NodeId(1), first);
     replica
-        .hint(NodeId(1), &address("k"), &dots, Object::default(), 100)
+        .hints_mut()
+        .add(NodeId(1), &address("k"), &dots, Object::default(), 100)
         .unwrap();
-    replica.forget_hint(NodeId(1), first);
-    assert_eq!(replica.hints(NodeId(1), 0, 0).unwrap().len(), 1);
+    replica.hints_mut().forget(NodeId(1), first);
+    assert_eq!(replica.hints().after(NodeId(1), 0, 0).unwrap().len(), 1);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use annulus_causality::{Actor, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, EngineError, EngineSize, Space, Stored, Syncer, Visit};
-use annulus_storage::{Engine, Fetch, Fetched, Replica, StreamRequest, StreamedPart};
+use annulus_storage::{Engine, Fetch, Fetched, Replica, StreamRequest, StreamedPart, index_check, scrub, stream};
 use bytes::Bytes;
 
 /// About a hundred in each sub-range.
@@ -119,10 +119,10 @@ fn stream(sender: &Replica<SlowEngine>, in_memory: &InMemory, receiver: &mut Rep
     let mut fetched = Vec::new();
     loop {
         in_memory.lock().unwrap().clear();
-        let StreamRequest { from, fingerprints } = receiver.stream_request(partition());
+        let StreamRequest { from, fingerprints } = stream::request(receiver, partition());
         let mut room = STEP_BYTES;
-        fetched.push(sender.fetch_stream(partition(), from.as_ref(), room).len());
-        let piece = sender.stream(partition(), from.as_ref(), &fingerprints, &mut room);
+        fetched.push(stream::fetch(sender, partition(), from.as_ref(), room).len());
+        let piece = stream::read(sender, partition(), from.as_ref(), &fingerprints, &mut room);
         let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap());
         if applied.unwrap() == StreamedPart::Done {
             assert_eq!(receiver.fingerprints(partition()), sender.fingerprints(partition()));
@@ -150,7 +150,7 @@ fn a_stream_does_not_skip_a_whole_partition_in_one_step() {
 
     // Skipping also uses up the page if the records are in memory.
     let (equal, mut room) = (receiver.fingerprints(partition()), STEP_BYTES);
-    let piece = receiver.stream(partition(), None, &equal, &mut room).unwrap();
+    let piece = stream::read(&receiver, partition(), None, &equal, &mut room).unwrap();
     assert_eq!((room, piece.objects.len(), piece.until), (0, 0, Some(piece.from)));
 }
 
@@ -160,8 +160,8 @@ fn a_scrub_does_not_fetch_a_whole_sub_range_for_each_step() {
     let (mut at, mut fetched) = (None, 0);
     loop {
         in_memory.lock().unwrap().clear();
-        fetched += replica.fetch_scrub(at, STEP_BYTES).len();
-        at = replica.scrub(at, STEP_BYTES).unwrap().next;
+        fetched += scrub::fetch(&replica, at, STEP_BYTES).len();
+        at = scrub::step(&replica, at, STEP_BYTES).unwrap().next;
         if at.is_none() {
             break;
         }
@@ -172,10 +172,10 @@ fn a_scrub_does_not_fetch_a_whole_sub_range_for_each_step() {
 #[test]
 fn the_index_check_limits_the_bytes_of_a_step() {
     let (mut replica, _) = filled();
-    replica.fetch_piece(partition(), &[], None);
+    stream::fetch_piece(&replica, partition(), &[], None);
     replica.recover(partition()).unwrap();
-    replica.check_index(KEYS).unwrap();
-    assert!(!replica.is_index_checked());
-    replica.check_index(KEYS).unwrap();
-    assert!(replica.is_index_checked());
+    index_check::step(&mut replica, KEYS).unwrap();
+    assert!(!index_check::is_done(&replica));
+    index_check::step(&mut replica, KEYS).unwrap();
+    assert!(index_check::is_done(&replica));
 }

@@ -32,17 +32,17 @@ proptest! {
             let known = if choice % 2 == 0 { Object::default() } else { joined };
             let (dot, delta) = write(&known, 1, counter);
             let dots = CausalContext::from_iter([dot]);
-            let sequence = replica.hint(NodeId(owner), &address, &dots, delta.clone(), 0).unwrap();
-            prop_assert!(replica.has_hint(NodeId(owner), &address, &dots));
-            prop_assert!(!replica.has_hint(NodeId(1 - owner), &address, &dots));
+            let sequence = replica.hints_mut().add(NodeId(owner), &address, &dots, delta.clone(), 0).unwrap();
+            prop_assert!(replica.hints().contains(NodeId(owner), &address, &dots));
+            prop_assert!(!replica.hints().contains(NodeId(1 - owner), &address, &dots));
             kept.push(delta);
             if choice == 0 {
-                replica.forget_hint(NodeId(owner), sequence);
-                prop_assert!(!replica.has_hint(NodeId(owner), &address, &dots));
+                replica.hints_mut().forget(NodeId(owner), sequence);
+                prop_assert!(!replica.hints().contains(NodeId(owner), &address, &dots));
                 kept.pop();
             }
             joined = kept.iter().cloned().fold(Object::default(), Object::join);
-            prop_assert_eq!(&replica.hinted(&address).unwrap(), &joined);
+            prop_assert_eq!(&replica.hints().joined(&address).unwrap(), &joined);
         }
     }
 
@@ -59,14 +59,14 @@ proptest! {
             let known = if replaces { last } else { Object::default() };
             let (dot, delta) = write(&known, node, counter);
             let whole = other.clone().join(delta.clone());
-            replica.hint(NodeId(owner), &address, &CausalContext::from_iter([dot]), whole.clone(), counter).unwrap();
+            replica.hints_mut().add(NodeId(owner), &address, &CausalContext::from_iter([dot]), whole.clone(), counter).unwrap();
             let (dots, joined) = &mut twin[usize::from(owner == 1)];
             dots.insert(dot);
             *joined = std::mem::take(joined).join(whole);
             last = delta;
         }
         for (owner, expected) in (0..).zip(twin) {
-            let hints = replica.hints(NodeId(owner), 0, usize::MAX).unwrap();
+            let hints = replica.hints().after(NodeId(owner), 0, usize::MAX).unwrap();
             prop_assert!(hints.len() <= 2, "one for each actor");
             let mut found = (CausalContext::new(), Object::default());
             for hint in hints {
@@ -88,9 +88,9 @@ fn a_hint_keeps_its_number_once_it_has_256_writes() {
     for counter in 1..=600 {
         let (dot, delta) = write(&Object::default(), 1, counter);
         let (dots, whole) = (CausalContext::from_iter([dot]), other.clone().join(delta));
-        replica.hint(NodeId(0), &address, &dots, whole, 0).unwrap();
+        replica.hints_mut().add(NodeId(0), &address, &dots, whole, 0).unwrap();
     }
-    let hints = replica.hints(NodeId(0), 0, usize::MAX).unwrap();
+    let hints = replica.hints().after(NodeId(0), 0, usize::MAX).unwrap();
     let found: Vec<_> = hints.iter().map(|hint| (hint.sequence, hint.dots.count())).collect();
     assert_eq!(found, [(256, 256), (512, 256), (600, 88)]);
 }
@@ -101,7 +101,8 @@ fn engine_with_a_hint(address: &Address) -> MemoryEngine {
     let mut replica = open(&engine);
     let (dot, delta) = write(&Object::default(), 1, 1);
     replica
-        .hint(NodeId(0), address, &CausalContext::from_iter([dot]), delta, 0)
+        .hints_mut()
+        .add(NodeId(0), address, &CausalContext::from_iter([dot]), delta, 0)
         .unwrap();
     replica.commit().unwrap();
     engine
@@ -119,11 +120,16 @@ fn a_copy_of_a_hint_is_not_dropped_with_a_damaged_one() {
     batch.put(Space::Hint, [1_u64, 1].map(u64::to_be_bytes).concat(), "damaged");
     engine.apply(batch).unwrap();
     let mut replica = open(&engine);
-    let [old] = replica.hints(NodeId(0), 0, usize::MAX).unwrap().try_into().unwrap();
-    let sequence = replica.copy_hint(&old, NodeId(1), 0).unwrap();
-    replica.drop_damaged_hints();
+    let [old] = replica
+        .hints()
+        .after(NodeId(0), 0, usize::MAX)
+        .unwrap()
+        .try_into()
+        .unwrap();
+    let sequence = replica.hints_mut().copy(&old, NodeId(1), 0).unwrap();
+    replica.hints_mut().drop_damaged();
     assert_eq!(
-        replica.hints(NodeId(1), 0, usize::MAX).unwrap(),
+        replica.hints().after(NodeId(1), 0, usize::MAX).unwrap(),
         [Hint { sequence, ..old }]
     );
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Brings, EngineError, Expiring, OverdueHint, Replica};
+use annulus_storage::{Brings, Engine, EngineError, Expiring, OverdueHint, Replica, expiry};
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -315,7 +315,11 @@ impl Side {
                 let kept = (versions_of(&delta), dots_of(delta.context()));
                 let owner = NodeId(owner);
                 let at = address(write.key);
-                let sequence = self.replica.hint(owner, &at, &write.dots, delta, expires).unwrap();
+                let sequence = self
+                    .replica
+                    .hints_mut()
+                    .add(owner, &at, &write.dots, delta, expires)
+                    .unwrap();
                 let hint = TwinHint {
                     key: write.key,
                     dots: dots_of(&write.dots),
@@ -328,11 +332,11 @@ impl Side {
             }
             Step::Deliver(_) | Step::Hint { .. } => {}
             Step::Forget { owner, sequence } => {
-                self.replica.forget_hint(NodeId(owner), sequence);
+                self.replica.hints_mut().forget(NodeId(owner), sequence);
                 self.twin.hints.remove(&(NodeId(owner), sequence));
             }
             Step::Expire(now) => {
-                let overdue = self.replica.overdue_hints(now);
+                let overdue = self.replica.hints().overdue(now);
                 let of_twin = self.twin.hints.iter().filter(|(_, hint)| hint.due <= now);
                 let mut of_twin: Vec<_> = of_twin
                     .map(|(&(owner, sequence), hint)| (hint.due, owner, sequence, address(hint.key).partition))
@@ -347,14 +351,14 @@ impl Side {
                 for (number, hint) in overdue.into_iter().enumerate() {
                     let of_twin = (hint.owner, hint.sequence);
                     if number % 2 == 0 {
-                        self.replica.forget_hint(hint.owner, hint.sequence);
+                        self.replica.hints_mut().forget(hint.owner, hint.sequence);
                         self.twin.hints.remove(&of_twin);
                     } else {
-                        self.replica.postpone_hint(hint, now + 1);
+                        self.replica.hints_mut().postpone(hint, now + 1);
                         self.twin.hints.get_mut(&of_twin).unwrap().due = now + 1;
                     }
                 }
-                assert_eq!(self.replica.overdue_hints(now), Vec::new());
+                assert_eq!(self.replica.hints().overdue(now), Vec::new());
             }
             Step::Meta(bytes) => {
                 self.replica.put_meta("clocks", &bytes);
@@ -368,7 +372,7 @@ impl Side {
             }
             Step::FailToCommit => self.fail_to_commit(),
             Step::Sync => {
-                self.replica.syncer().sync().unwrap();
+                self.replica.engine().syncer().sync().unwrap();
                 self.synced = self.committed.clone();
             }
             Step::Crash => {
@@ -423,7 +427,7 @@ impl Side {
     }
 
     fn check_hints_of(&self, owner: NodeId) {
-        let found = self.replica.hints(owner, 0, usize::MAX).unwrap();
+        let found = self.replica.hints().after(owner, 0, usize::MAX).unwrap();
         let mut expected = self.twin.hints.range((owner, 0)..=(owner, u64::MAX));
         for hint in &found {
             let ((_, sequence), twin) = expected.next().unwrap();
@@ -436,16 +440,21 @@ impl Side {
             assert_eq!(object, twin.delta);
         }
         assert_eq!(expected.next().map(|_| "a hint is missing"), None);
-        let count = self.replica.hint_summary().get(&owner).map_or(0, |count| count.hints);
+        let count = self
+            .replica
+            .hints()
+            .summary()
+            .get(&owner)
+            .map_or(0, |count| count.hints);
         assert_eq!(count, found.len() as u64);
         if let [first, second, ..] = &found[..] {
-            let page = self.replica.hints(owner, 0, 0).unwrap();
+            let page = self.replica.hints().after(owner, 0, 0).unwrap();
             assert_eq!(
                 page.iter().map(|hint| hint.sequence).collect::<Vec<_>>(),
                 [first.sequence]
             );
             assert_eq!(
-                self.replica.hints(owner, first.sequence, 0).unwrap()[0].sequence,
+                self.replica.hints().after(owner, first.sequence, 0).unwrap()[0].sequence,
                 second.sequence
             );
         }
@@ -457,7 +466,7 @@ impl Side {
             let context = &expected.1 | &hint.delta.1;
             expected = (join(expected, hint.delta.clone()), context);
         }
-        let hinted = self.replica.hinted(&address(key)).unwrap();
+        let hinted = self.replica.hints().joined(&address(key)).unwrap();
         assert_eq!((versions_of(&hinted), dots_of(hinted.context())), expected);
     }
 
@@ -516,11 +525,11 @@ impl Side {
     fn check_expiring(&self) {
         for until in [0, 10, u64::MAX] {
             let (mut found, mut last) = (Vec::<Expiring>::new(), None);
-            while let [next] = &self.replica.expiring(last.as_ref(), until, 1).unwrap()[..] {
+            while let [next] = &expiry::eventual_keys(&self.replica, last.as_ref(), until, 1).unwrap()[..] {
                 last = Some(next.clone());
                 found.push(next.clone());
             }
-            assert_eq!(self.replica.expiring(None, until, 99).unwrap(), found);
+            assert_eq!(expiry::eventual_keys(&self.replica, None, until, 99).unwrap(), found);
             assert!(found.is_sorted_by_key(|expiring| expiring.expires));
             let mut found: Vec<_> = found.into_iter().map(|found| (found.expires, found.address)).collect();
             let expected = (0..8).filter_map(|key| {
@@ -557,7 +566,7 @@ impl Side {
             }
             ControlFlow::Continue(())
         };
-        self.replica.log_since(0, visit).unwrap();
+        self.replica.changes().visit_batches(0, visit).unwrap();
         // A log entry names its partition, and so `n`, separately.
         let scope = |key: &usize| Bytes::from(address(*key).scope()).slice(1..);
         let expected = self.twin.log.iter().map(|(partition, log)| {
@@ -617,9 +626,9 @@ fn the_last_stamp_survives_a_restart() {
         // These records have no timestamp.
         write(&mut replica, keys);
         let mut replica = Replica::open(engine.clone(), partitions()).unwrap();
-        assert_eq!(replica.last_stamp(), None);
+        assert_eq!(replica.log().last_stamp(), None);
         let stamp = Some(Timestamp { millis: 70, logical: 2 });
-        replica.set_last_stamp(stamp);
+        replica.log_mut().set_last_stamp(stamp);
         assert_eq!(
             replica.commit().unwrap(),
             None,
@@ -627,7 +636,7 @@ fn the_last_stamp_survives_a_restart() {
         );
         write(&mut replica, keys);
         let replica = Replica::open(engine, partitions()).unwrap();
-        assert_eq!(replica.last_stamp(), stamp);
+        assert_eq!(replica.log().last_stamp(), stamp);
     }
 }
 

@@ -8,7 +8,7 @@ use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::append::{AppendEngine, AppendOptions};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica};
+use annulus_storage::{Engine as _, Replica, scrub};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -53,7 +53,7 @@ fn filled() -> (MemoryEngine, Replica<MemoryEngine>) {
 fn scrub_in_steps(replica: &mut Replica<MemoryEngine>, mut between: impl FnMut(&mut Replica<MemoryEngine>)) -> usize {
     let (mut at, mut found) = (None, 0);
     loop {
-        let step = replica.scrub(at, 1).unwrap();
+        let step = scrub::step(replica, at, 1).unwrap();
         found += step.damaged.len();
         at = step.next;
         if at.is_none() {
@@ -150,14 +150,14 @@ fn a_cached_record_that_is_damaged_on_the_disk_is_written_again() {
         let (mut replica, address) = with_one_key(&path);
         damage(&path, damaged);
 
-        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+        assert!(scrub::step(&replica, None, usize::MAX).unwrap().damaged.is_empty());
         if is_overwritten {
             put_text(&mut replica, &address, "a later one");
         }
-        assert_eq!(replica.rewrite_endangered().unwrap(), 1, "{damaged}");
+        assert_eq!(scrub::rewrite_endangered(&mut replica).unwrap(), 1, "{damaged}");
         replica.commit().unwrap();
-        assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
-        assert_eq!(replica.rewrite_endangered().unwrap(), 0);
+        assert!(scrub::step(&replica, None, usize::MAX).unwrap().damaged.is_empty());
+        assert_eq!(scrub::rewrite_endangered(&mut replica).unwrap(), 0);
         let expected = if is_overwritten { "a later one" } else { "the value" };
         assert_eq!(replica.read(&address).unwrap().versions()[0].1.value, expected);
     }
@@ -166,7 +166,7 @@ fn a_cached_record_that_is_damaged_on_the_disk_is_written_again() {
 #[test]
 fn a_step_reads_as_much_as_it_may_and_no_whole_sub_range() {
     let (mut at, replica, mut steps) = (None, filled().1, 1);
-    while let Some(next) = replica.scrub(at, 1).unwrap().next {
+    while let Some(next) = scrub::step(&replica, at, 1).unwrap().next {
         (at, steps) = (Some(next), steps + 1);
     }
     assert!((KEYS..=KEYS + 1).contains(&steps), "{steps}");
@@ -183,9 +183,9 @@ fn each_pass_reads_all_of_the_only_sub_range_that_takes_two_steps() {
         .for_each(|key| write(&mut replica, key, true));
     replica.commit().unwrap();
     let pass = || {
-        let first = replica.scrub(None, 1).unwrap();
+        let first = scrub::step(&replica, None, 1).unwrap();
         let steps = std::iter::successors(Some(first), |step| {
-            step.next.map(|at| replica.scrub(Some(at), 1).unwrap())
+            step.next.map(|at| scrub::step(&replica, Some(at), 1).unwrap())
         });
         steps.filter(|step| step.bytes > 0).count()
     };
@@ -204,8 +204,7 @@ fn append_opens_again_after_a_damaged_value_in_its_recent_log_was_removed() {
     let mut replica = on_append(&path);
     damage(&path, "the value");
     assert!(
-        replica
-            .scrub(None, usize::MAX)
+        scrub::step(&replica, None, usize::MAX)
             .unwrap()
             .damaged
             .contains(&damaged.partition)

@@ -6,7 +6,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, SUB_RANGES, Supply};
+use annulus_storage::{Engine as _, Replica, SUB_RANGES, Supply, stream, supply};
 use bytes::Bytes;
 
 fn address(key: u64) -> Address {
@@ -77,12 +77,11 @@ fn reads_and_other_owners_get_a_delete_whose_record_has_vanished() {
         }
 
         let partition = address(0).partition;
-        let Ok(Supply::Objects { objects, .. }) = replica.supply(partition, &CausalContext::new(), usize::MAX) else {
+        let Ok(Supply::Objects { objects, .. }) = supply::read(&replica, partition, &CausalContext::new(), usize::MAX)
+        else {
             panic!("the log names the delete");
         };
-        let streamed = replica
-            .stream(partition, None, &[0; SUB_RANGES], &mut (1 << 20))
-            .unwrap();
+        let streamed = stream::read(&replica, partition, None, &[0; SUB_RANGES], &mut (1 << 20)).unwrap();
         let read = replica.read(&address(0)).unwrap();
         for object in [&objects[0].object, &streamed.objects[0].object, &read] {
             assert!(object.context().contains(dot_of_value(0)), "{object:?}");
@@ -188,13 +187,15 @@ fn spares_that_do_not_fit_into_memory_work_like_the_others() {
             );
         }
         let objects_of = |partition| {
-            replica
-                .stream(partition, None, &[1; SUB_RANGES], &mut (1 << 30))
+            stream::read(&replica, partition, None, &[1; SUB_RANGES], &mut (1 << 30))
                 .unwrap()
                 .objects
                 .len()
         };
-        assert_eq!(replica.partitions().map(objects_of).sum::<usize>() as u64, DELETES);
+        assert_eq!(
+            replica.clocks().partitions().map(objects_of).sum::<usize>() as u64,
+            DELETES
+        );
     }
 
     // A new value takes the place of a spare at once. The other spares go once nobody needs them.
@@ -207,7 +208,7 @@ fn spares_that_do_not_fit_into_memory_work_like_the_others() {
         &CausalContext::new(),
     );
     assert_eq!(keys(&engine, Space::Meta, b"spare/").len() as u64, DELETES - 1);
-    let partitions: Vec<_> = replica.partitions().collect();
+    let partitions: Vec<_> = replica.clocks().partitions().collect();
     partitions.into_iter().for_each(|partition| replica.forget(partition));
     for _ in 0..DELETES / 4 {
         replica.put_meta("something", &[]);

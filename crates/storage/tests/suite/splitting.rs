@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version
 use annulus_ring::{Address, Bucket, Key, Layout, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart};
+use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, discard, scrub, stream};
 use bytes::Bytes;
 
 const DECLARED: Placement = Placement::anywhere(3);
@@ -72,10 +72,8 @@ fn keys_in(replica: &Replica<MemoryEngine>, name: &str) -> usize {
 
 fn stream(sender: &Replica<MemoryEngine>, receiver: &mut Replica<MemoryEngine>, partition: PartitionId) {
     loop {
-        let StreamRequest { from, fingerprints } = receiver.stream_request(partition);
-        let part = sender
-            .stream(partition, from.as_ref(), &fingerprints, &mut 100)
-            .unwrap();
+        let StreamRequest { from, fingerprints } = stream::request(receiver, partition);
+        let part = stream::read(sender, partition, from.as_ref(), &fingerprints, &mut 100).unwrap();
         if receiver.apply_streamed(partition, &fingerprints, part).unwrap() == StreamedPart::Done {
             return;
         }
@@ -85,7 +83,7 @@ fn stream(sender: &Replica<MemoryEngine>, receiver: &mut Replica<MemoryEngine>, 
 fn discard_all_but(replica: &mut Replica<MemoryEngine>, kept: PartitionId) {
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
-        next = replica.discard(from, |partition| partition == kept, 100).unwrap();
+        next = discard::step(replica, from, |partition| partition == kept, 100).unwrap();
         replica.commit().unwrap();
     }
 }
@@ -112,7 +110,7 @@ fn a_branch_that_was_handed_over_is_deleted_alone_even_after_a_restart() {
     let mut replica = Replica::open(engine, partitions()).unwrap();
     discard_all_but(&mut replica, rest);
     assert_eq!((keys_in(&replica, "moves"), keys_in(&replica, "stays")), (0, KEYS));
-    assert!(replica.scrub(None, usize::MAX).unwrap().damaged.is_empty());
+    assert!(scrub::step(&replica, None, usize::MAX).unwrap().damaged.is_empty());
 }
 
 #[test]
@@ -142,7 +140,12 @@ fn a_record_that_vanished_before_a_split_is_missed_in_the_branch() {
     batch.delete(Space::Object, key);
     engine.apply(batch).unwrap();
     replica.set_layout(&layout).unwrap();
-    assert!(replica.scrub(None, usize::MAX).unwrap().damaged.contains(&branch));
+    assert!(
+        scrub::step(&replica, None, usize::MAX)
+            .unwrap()
+            .damaged
+            .contains(&branch)
+    );
 }
 
 #[test]

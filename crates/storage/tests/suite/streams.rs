@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, Supply};
+use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, Supply, discard, scrub, stream, supply};
 use bytes::Bytes;
 
 fn dot(node: u64, counter: u64) -> Dot {
@@ -66,10 +66,8 @@ fn stream_piece(
     address: &Address,
 ) -> StreamedPart {
     let partition = address.partition;
-    let StreamRequest { from, fingerprints } = receiver.stream_request(partition);
-    let part = sender
-        .stream(partition, from.as_ref(), &fingerprints, &mut 100)
-        .unwrap();
+    let StreamRequest { from, fingerprints } = stream::request(receiver, partition);
+    let part = stream::read(sender, partition, from.as_ref(), &fingerprints, &mut 100).unwrap();
     receiver.apply_streamed(partition, &fingerprints, part).unwrap()
 }
 
@@ -152,8 +150,8 @@ fn a_stream_ends_although_its_partition_is_written_to() {
     write(&mut [&mut sender]);
     for answers in 1.. {
         assert!(answers < 200, "the stream does not end");
-        let StreamRequest { from, fingerprints } = receiver.stream_request(home);
-        let part = sender.stream(home, from.as_ref(), &fingerprints, &mut 1000).unwrap();
+        let StreamRequest { from, fingerprints } = stream::request(&receiver, home);
+        let part = stream::read(&sender, home, from.as_ref(), &fingerprints, &mut 1000).unwrap();
         (0..8).for_each(|_| write(&mut [&mut sender, &mut receiver]));
         if receiver.apply_streamed(home, &fingerprints, part).unwrap() == StreamedPart::Done {
             break;
@@ -192,13 +190,13 @@ fn a_partition_that_is_discarded_loses_its_clock_first() {
     replica.forget(partition);
     let (mut from, mut steps) = (Bytes::new(), 0);
     loop {
-        let next = replica.discard(from, |_| false, 100).unwrap();
+        let next = discard::step(&mut replica, from, |_| false, 100).unwrap();
         replica.commit().unwrap();
         steps += 1;
         replica = Replica::open(engine.clone(), Partitions::new(1).unwrap()).unwrap();
         assert!(replica.clock(partition).is_empty(), "after step {steps}");
         assert_eq!(
-            replica.log_entries(),
+            replica.log().index().entries(),
             0,
             "no owner needs them, so nobody would release them"
         );
@@ -208,7 +206,12 @@ fn a_partition_that_is_discarded_loses_its_clock_first() {
         }
     }
     assert!(steps > 2, "{steps} steps");
-    let left = replica.discard(Bytes::new(), |partition| panic!("{partition} still has objects"), 100);
+    let left = discard::step(
+        &mut replica,
+        Bytes::new(),
+        |partition| panic!("{partition} still has objects"),
+        100,
+    );
     assert_eq!(left.unwrap(), None);
 }
 
@@ -224,7 +227,10 @@ fn the_digest_of_a_discarded_object_is_forgotten() {
     replica.commit().unwrap();
     assert!(replica.remembers_digest(&address, digest));
     replica.forget(address.partition);
-    assert_eq!(replica.discard(Bytes::new(), |_| false, usize::MAX).unwrap(), None);
+    assert_eq!(
+        discard::step(&mut replica, Bytes::new(), |_| false, usize::MAX).unwrap(),
+        None
+    );
     assert!(!replica.remembers_digest(&address, digest));
 }
 
@@ -252,7 +258,7 @@ fn a_partition_that_comes_back_while_it_is_discarded_is_complete() {
             let mut from = Some(Bytes::new());
             for _ in 0..steps {
                 let Some(next) = from else { break };
-                from = receiver.discard(next, |_| false, 1).unwrap();
+                from = discard::step(&mut receiver, next, |_| false, 1).unwrap();
                 if commits {
                     receiver.commit().unwrap();
                 }
@@ -263,7 +269,7 @@ fn a_partition_that_comes_back_while_it_is_discarded_is_complete() {
                 let found = receiver.read(address).unwrap();
                 assert_eq!(found.versions().len(), 1, "after {steps} steps, commits: {commits}");
             }
-            let damaged = receiver.scrub(None, usize::MAX).unwrap().damaged;
+            let damaged = scrub::step(&receiver, None, usize::MAX).unwrap().damaged;
             assert!(damaged.is_empty(), "after {steps} steps, commits: {commits}");
         }
     }
@@ -290,9 +296,13 @@ fn a_write_survives_while_other_partitions_are_discarded() {
     replica.commit().unwrap();
     write(&mut replica, &kept, 2);
     replica.forget(given_away.partition);
-    replica
-        .discard(Bytes::new(), |partition| partition == kept.partition, usize::MAX)
-        .unwrap();
+    discard::step(
+        &mut replica,
+        Bytes::new(),
+        |partition| partition == kept.partition,
+        usize::MAX,
+    )
+    .unwrap();
     assert_eq!(replica.read(&kept).unwrap().versions().len(), 1);
     assert_eq!(replica.read(&given_away).unwrap().versions().len(), 0);
 }
@@ -317,7 +327,8 @@ fn a_long_log_sends_each_key_once_however_often_it_was_written() {
     }
     let mut sent = 0;
     while receiver.clock(partition) != sender.clock(partition) {
-        let Supply::Objects { clock, objects, .. } = sender.supply(partition, receiver.clock(partition), 8000).unwrap()
+        let Supply::Objects { clock, objects, .. } =
+            supply::read(&sender, partition, receiver.clock(partition), 8000).unwrap()
         else {
             panic!("the log names all writes");
         };
@@ -416,7 +427,7 @@ fn a_busy_key_takes_several_pages_and_no_replaced_value_returns_between_them() {
     }
     let (latest, mut pages) = (deltas.pop().unwrap(), 0);
     while receiver.clock(partition) != sender.clock(partition) {
-        let supply = sender.supply(partition, receiver.clock(partition), 1600).unwrap();
+        let supply = supply::read(&sender, partition, receiver.clock(partition), 1600).unwrap();
         let Supply::Objects { clock, objects, .. } = supply else {
             panic!("the log names all writes");
         };

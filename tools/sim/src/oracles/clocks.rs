@@ -30,7 +30,7 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
         .collect();
     for (index, _, replica) in &others {
         let Some(replica) = replica else { continue };
-        for partition in replica.partitions() {
+        for partition in replica.clocks().partitions() {
             for &(node, incarnation) in &incarnations {
                 let finished = replica.clock(partition).before(node, incarnation);
                 let closed = CausalContext::closed_below(node, incarnation);

@@ -79,7 +79,13 @@ fn kept(world: &World, keepers: &[usize], dark: &[NodeId]) -> Vec<(usize, NodeId
         let Ok(replica) = Replica::open(disk.copy(), world.partitions()) else {
             continue;
         };
-        let hints = |owner: &NodeId| (keeper, *owner, replica.hints(*owner, 0, usize::MAX).unwrap_or_default());
+        let hints = |owner: &NodeId| {
+            (
+                keeper,
+                *owner,
+                replica.hints().after(*owner, 0, usize::MAX).unwrap_or_default(),
+            )
+        };
         all.extend(dark.iter().map(hints));
     }
     all

@@ -55,7 +55,7 @@ pub(crate) fn compare(world: &World, keys: &[(Address, Vec<NodeId>)]) -> Result<
 /// A readable summary of the hints on a node's disk, by owner.
 pub(crate) fn hints(world: &World, node: usize) -> String {
     let counts =
-        Replica::open(world.processes[node].disk.copy(), world.partitions()).map(|replica| replica.hint_summary());
+        Replica::open(world.processes[node].disk.copy(), world.partitions()).map(|replica| replica.hints().summary());
     let shown = counts.map(|counts| {
         let shown = counts.iter().map(|(owner, count)| match world.index(*owner) {
             Some(owner) => format!("{} for n{} ({} bytes)", count.hints, owner + 1, count.bytes),

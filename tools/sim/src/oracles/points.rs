@@ -286,7 +286,7 @@ fn copy_of<'a>(world: &'a World, owner: NodeId, address: &Address) -> Option<Hel
     let replica = process.node.as_ref().filter(|_| !process.is_declared_lost)?.replica();
     let mut address = address.clone();
     address.relocate(replica.layout());
-    let is_durable = replica.staged_bytes() == 0 && replica.last_batch() <= process.synced;
+    let is_durable = replica.staged_bytes() == 0 && replica.log().last_batch() <= process.synced;
     let object = replica
         .read(&address)
         .ok()

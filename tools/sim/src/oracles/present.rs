@@ -68,7 +68,8 @@ impl Asked {
         };
         let logged = node
             .replica()
-            .changes(&self.bucket, from.placement, b"", start, usize::MAX, &serves);
+            .changes()
+            .read(&self.bucket, from.placement, b"", start, usize::MAX, &serves);
         let mut on_disk = logged
             .ok()??
             .changes

@@ -191,11 +191,7 @@ pub(super) fn own_copies(control: &Control<'_>) -> CopiesReport {
         .filter_map(|partition| {
             let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
             let up_to = |counted| {
-                let counts = |required: &u8| {
-                    store
-                        .confirmation
-                        .counts_in_read(cluster, partition, *required, counted)
-                };
+                let counts = |r: &u8| store.confirmation.counts_in_read(cluster, partition, *r, counted);
                 (1..=owners).take_while(counts).last().unwrap_or(0)
             };
             let copy = ImpairedCopy {
@@ -203,12 +199,7 @@ pub(super) fn own_copies(control: &Control<'_>) -> CopiesReport {
                 is_recovering: store.replica().is_recovering(partition),
                 counts_up_to: up_to(Counted::All),
                 counts_in_region_up_to: up_to(Counted::Region),
-                coordinates_sloppy: store.confirmation.may_coordinate(
-                    cluster,
-                    store.replica(),
-                    partition,
-                    Mode::Sloppy,
-                ),
+                coordinates_sloppy: store.may_coordinate(cluster, partition, Mode::Sloppy),
             };
             (copy.is_recovering || copy.counts_up_to.min(copy.counts_in_region_up_to) < owners).then_some(copy)
         });

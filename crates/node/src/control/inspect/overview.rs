@@ -24,6 +24,7 @@ use crate::control::inspect::history::History;
 use crate::control::links::view::link_views;
 use crate::control::ring_change::view::change_views;
 use crate::control::views::cluster_view;
+use crate::data::store::objects::storage_view;
 use crate::io::Measures;
 use crate::requester::Requester;
 use crate::wording::roughly;
@@ -127,16 +128,12 @@ impl Overviews {
                 name: cluster.name_of(peer),
                 ..lag
             });
-        let hints = control
-            .store
-            .replica()
-            .hint_summary()
-            .into_iter()
-            .map(|(owner, hints)| api::HintsFor {
-                owner: cluster.name_of(owner),
-                count: hints.hints,
-                bytes: hints.bytes,
-            });
+        let hints = control.store.replica().hints().summary();
+        let hints = hints.into_iter().map(|(owner, hints)| api::HintsFor {
+            owner: cluster.name_of(owner),
+            count: hints.hints,
+            bytes: hints.bytes,
+        });
         NodeReport {
             not_ready: control
                 .data
@@ -148,7 +145,7 @@ impl Overviews {
                 }),
             uptime_seconds: measures.uptime.as_secs(),
             load: measures.load.clone(),
-            storage: control.store.storage_view(cluster),
+            storage: storage_view(control.store.replica(), cluster),
             partitions_recovering: recovering.len(),
             recovering: recovering
                 .iter()

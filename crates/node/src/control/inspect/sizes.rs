@@ -10,7 +10,7 @@ use annulus_coordinator::Answer;
 use annulus_protocol::{Message, Question, SizeSample};
 use annulus_ring::{Bucket, NodeId, PartitionId, Placement, Position};
 use annulus_sorting::{Gather as _, Order as _};
-use annulus_storage::{Fetch, Sample};
+use annulus_storage::{Fetch, Sample, sampling};
 
 use super::availability::used_placements;
 use crate::cluster::Cluster;
@@ -187,13 +187,13 @@ fn own_partitions(
 /// What [`own_sample`] will read that is not in memory.
 pub(crate) fn fetch_own_sample(cluster: &Cluster, store: &Store, placement: Placement, from: u64) -> Vec<Fetch> {
     let partitions = own_partitions(cluster, store, placement, from);
-    store.replica().fetch_sample(partitions, from, SAMPLE_BYTES)
+    sampling::fetch(store.replica(), partitions, from, SAMPLE_BYTES)
 }
 
 /// Empty if the records cannot be read.
 pub(super) fn own_sample(control: &Control<'_>, placement: Placement, from: u64) -> SizeSample {
     let partitions = own_partitions(control.cluster, control.store, placement, from);
-    let sample = control.store.replica().sample(partitions, from, SAMPLE_BYTES);
+    let sample = sampling::read(control.store.replica(), partitions, from, SAMPLE_BYTES);
     let Sample { covered, buckets, next } = sample.unwrap_or_default();
     SizeSample {
         covered,

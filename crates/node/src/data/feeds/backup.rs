@@ -49,7 +49,8 @@ pub(super) fn add_hidden_changes(cx: &Context<'_>, pull: &Pull, changes: &[Logge
             states.insert(&event.key, state);
         }
     }
-    let staged: Vec<LoggedChange> = cx.store.replica.staged_changes(&pull.bucket, pull.placement).collect();
+    let log = cx.store.replica.changes();
+    let staged: Vec<LoggedChange> = log.staged(&pull.bucket, pull.placement).collect();
     for change in changes.iter().chain(&staged) {
         if let Some((object, hidden)) = states.get_mut(&change.address.key)
             && is_hidden(change, object)

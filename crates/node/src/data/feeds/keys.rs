@@ -30,10 +30,10 @@ pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Res
         Refusal::Damaged
     })?;
     debug_assert!(page.keys.is_sorted(), "a snapshot is in the order of keys");
-    let mut pulled = empty_pull(place_in_log(cluster, cx.store.replica.log_end()));
+    let mut pulled = empty_pull(place_in_log(cluster, cx.store.replica.log().end()));
     pulled.next_key = page.resume.map(|key| key.bytes().clone());
     // A hint may have a write that no owner has.
-    pulled.is_complete = !pull.values.needs_all_owners() || cx.store.replica.hint_summary().is_empty();
+    pulled.is_complete = !pull.values.needs_all_owners() || cx.store.replica.hints().is_empty();
     let theirs = digests_of_follower(&pull.values);
     // A source reads further than its follower has, so that it answers for all keys that the follower has named.
     let most_read = MAX_DIGESTED_BYTES * if theirs.is_some() { 2 } else { 1 };
@@ -52,11 +52,7 @@ pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Res
         }
         let object = read_for_feed(cx, &address)?;
         pulled.siblings_shown_by = pulled.siblings_shown_by.or(siblings_shown_by(cx, pull, &object));
-        read += object
-            .versions()
-            .iter()
-            .map(|(_, version)| version.value.len())
-            .sum::<usize>();
+        read += object.value_bytes();
         if let Some(event) = present_event(cluster, cx.catalog, pull, &address, object, theirs.as_ref())? {
             sent += size(&event);
             pulled.events.push(event);
@@ -66,22 +62,18 @@ pub(super) fn read_keys(cx: &mut Context<'_>, pull: &Pull, start: &Bytes) -> Res
 }
 
 pub(super) fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u8]) -> Result<Page, EngineError> {
-    let (placement, limit) = (pull.placement, pull.limit as usize);
-    let stored = || store.replica.list_stored(&pull.bucket, placement, start, limit);
+    let (replica, placement, limit) = (&store.replica, pull.placement, pull.limit as usize);
+    let stored = || replica.list_stored(&pull.bucket, placement, start, limit);
     match &pull.values {
         Values::Exported { held, .. } if held.asked == Asked::Named => Ok(with_held(Page::default(), held, start)),
         Values::Exported { held, .. } => stored().map(|page| with_held(page, held, start)),
         Values::Digests { .. } | Values::Objects => stored(),
         Values::Included | Values::LeftOut if placement.is_strong() => {
-            store
-                .replica
-                .list_with_hidden(&pull.bucket, placement, &pull.prefix, start, limit)
+            replica.list_with_hidden(&pull.bucket, placement, &pull.prefix, start, limit)
         }
         Values::Included | Values::LeftOut => {
             let now = *cluster.wall_millis_of_any().start();
-            store
-                .replica
-                .list(&pull.bucket, placement, &pull.prefix, start, limit, now)
+            replica.list(&pull.bucket, placement, &pull.prefix, start, limit, now)
         }
     }
 }

@@ -93,15 +93,10 @@ impl Majorities {
 
     pub(crate) fn on_probed(&mut self, from: NodeId, request: u64, clocks: Option<Clocks>) {
         for probed in self.placements.values_mut() {
-            if let Some(probe) = probed.probes.remove(&(from, request)) {
+            if let Some(mut probe) = probed.probes.remove(&(from, request)) {
                 if let Some(clocks) = clocks {
-                    probed.probes.insert(
-                        (from, request),
-                        Probe {
-                            state: State::Lacks(clocks),
-                            ..probe
-                        },
-                    );
+                    probe.state = State::Lacks(clocks);
+                    probed.probes.insert((from, request), probe);
                 }
                 return;
             }
@@ -146,10 +141,10 @@ impl Probed {
             if let State::Lacks(clocks) = &mut probe.state {
                 clocks.retain(|(partition, clock)| !clock.is_subset(replica.clock(*partition)));
                 if clocks.is_empty() {
-                    probe.state = State::Staged(replica.last_batch() + u64::from(replica.staged_bytes() > 0));
+                    probe.state = State::Staged(replica.log().last_batch() + u64::from(replica.staged_bytes() > 0));
                 }
             }
-            let is_logged = matches!(probe.state, State::Staged(batch) if batch < replica.log_end().batch);
+            let is_logged = matches!(probe.state, State::Staged(batch) if batch < replica.log().end().batch);
             if is_logged {
                 let known = self.logged.entry(*peer).or_insert(probe.asked_at);
                 *known = probe.asked_at.max(*known);
@@ -237,6 +232,8 @@ fn co_owned(cluster: &Cluster, placement: Placement) -> BTreeMap<NodeId, Vec<Par
 }
 
 fn hash_of(store: &Store, partitions: &[PartitionId]) -> u64 {
-    let hashes = partitions.iter().map(|partition| store.replica.clock_hash(*partition));
+    let hashes = partitions
+        .iter()
+        .map(|partition| store.replica.clocks().hash(*partition));
     hashes.fold(0, |all, one| xxh3_64_with_seed(&one.to_le_bytes(), all))
 }

@@ -5,7 +5,7 @@ use super::strong;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
-use annulus_causality::{ConflictPolicy, Object, Origin, etag};
+use annulus_causality::{ConflictPolicy, Object, Origin, Version, etag};
 use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, Place, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
@@ -58,7 +58,7 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
     strong::check_present(cx, pull)?;
 
     match &pull.from {
-        PullFrom::End => Ok(empty_pull(place_in_log(cluster, cx.store.replica.log_end()))),
+        PullFrom::End => Ok(empty_pull(place_in_log(cluster, cx.store.replica.log().end()))),
         PullFrom::Log(place) if pull.values.are_joined() && cx.store.witness.is_ahead_of_log(cluster, *place) => {
             Err(Refusal::Restored)
         }
@@ -66,7 +66,7 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
         PullFrom::Log(place) => match gaps_in_log(cluster, cx.store, pull, *place) {
             Some(gaps) => Ok(Pulled {
                 gaps,
-                ..empty_pull(place_in_log(cluster, cx.store.replica.log_end()))
+                ..empty_pull(place_in_log(cluster, cx.store.replica.log().end()))
             }),
             None => read_log(cx, pull, *place),
         },
@@ -82,28 +82,34 @@ pub(super) fn fetches_for(cluster: &Cluster, store: &Store, pull: &Pull, stage: 
     match (&pull.from, stage) {
         (PullFrom::End, _) => Vec::new(),
         (PullFrom::Log(place), _)
-            if !store.witness.knows_place(cluster, *place) || position_of(*place) >= replica.log_end() =>
+            if !store.witness.knows_place(cluster, *place) || position_of(*place) >= replica.log().end() =>
         {
             Vec::new()
         }
-        (PullFrom::Log(place), Stage::Names) => replica.fetch_changes(position_of(*place), MAX_LOOKS),
+        (PullFrom::Log(place), Stage::Names) => replica.disk().fetch_changes(position_of(*place), MAX_LOOKS),
         (PullFrom::Log(place), Stage::Objects) => {
             let from = position_of(*place);
-            let logged = replica.changes(&pull.bucket, pull.placement, &pull.prefix, from, MAX_LOOKS, &is_mine);
+            let logged = replica
+                .changes()
+                .read(&pull.bucket, pull.placement, &pull.prefix, from, MAX_LOOKS, &is_mine);
             let changes = logged.ok().flatten().into_iter().flat_map(|logged| logged.changes);
             let mut seen = BTreeSet::new();
             let addresses = changes
                 .map(|change| change.address)
                 .filter(|address| is_wanted(address) && seen.insert(address.position));
-            replica.fetch_keys(addresses.take(limit), MAX_DIGESTED_BYTES)
+            replica.disk().fetch_keys(addresses.take(limit), MAX_DIGESTED_BYTES)
         }
         (PullFrom::Keys(start), Stage::Names) => {
-            replica.fetch_listing(&pull.bucket, pull.placement, start.max(&pull.prefix), limit)
+            replica
+                .disk()
+                .fetch_listing(&pull.bucket, pull.placement, start.max(&pull.prefix), limit)
         }
         (PullFrom::Keys(start), Stage::Objects) => {
             let keys = list_for(cluster, store, pull, start).unwrap_or_default().keys;
             let address = |key| cluster.address(&pull.bucket, key, pull.placement).ok();
-            replica.fetch_keys(keys.iter().filter_map(address).filter(is_wanted), MAX_DIGESTED_BYTES)
+            replica
+                .disk()
+                .fetch_keys(keys.iter().filter_map(address).filter(is_wanted), MAX_DIGESTED_BYTES)
         }
     }
 }
@@ -150,7 +156,7 @@ fn gaps_in_log(cluster: &Cluster, store: &Store, pull: &Pull, from: Place) -> Op
     let partitions = cluster.topology()?.ring().partitions();
     let gaps_from = |batch: u64| {
         let from = LogPosition { batch, entry: 0 };
-        store.replica.gaps_from(from).filter(|partition| {
+        store.replica.log().gaps_from(from).filter(|partition| {
             let (first, last) = partitions.range(partition.index);
             partition.placement == pull.placement && pull.part.overlaps(first, last)
         })
@@ -162,17 +168,9 @@ fn gaps_in_log(cluster: &Cluster, store: &Store, pull: &Pull, from: Place) -> Op
 fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Refusal> {
     let cluster = cx.cluster;
     let is_wanted = |partition| serves_pull(cluster, pull, partition);
-    let logged = cx
-        .store
-        .replica
-        .changes(
-            &pull.bucket,
-            pull.placement,
-            &pull.prefix,
-            position_of(from),
-            MAX_LOOKS,
-            &is_wanted,
-        )
+    let (log, from) = (cx.store.replica.changes(), position_of(from));
+    let logged = log.read(&pull.bucket, pull.placement, &pull.prefix, from, MAX_LOOKS, &is_wanted);
+    let logged = logged
         .map_err(|error| {
             cx.store.on_unreadable(cx.outbox, "changes", &error);
             Refusal::Damaged
@@ -204,7 +202,7 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Re
         }
         pulled.siblings_shown_by = pulled.siblings_shown_by.or(siblings_shown_by(cx, pull, &object));
         // The event comes again with the staged entry, and must have the same ID then.
-        let staged = is_replaced.then(|| cx.store.replica.staged_change(&change.address));
+        let staged = is_replaced.then(|| cx.store.replica.changes().last_staged(&change.address));
         let event = event_of(cx, pull, staged.flatten().as_ref().unwrap_or(change), object)?;
         bytes += size(&event);
         sent.insert(&change.address.key);
@@ -258,15 +256,12 @@ pub(super) fn event_of(
                 .map(u64::to_be_bytes)
                 .concat(),
         );
+        let frontier = cx.store.frontiers.get(strong::group_of(&change.address));
         KeyEvent {
             key: change.address.key.clone(),
             id: xxh3_128(&identity),
             token: token_of(cluster, &change.address, &object),
-            revision: cx
-                .store
-                .frontiers
-                .get(strong::group_of(&change.address))
-                .map(|frontier| frontier.revision),
+            revision: frontier.map(|frontier| frontier.revision),
             state: KeyState::Absent { reason },
         }
     }))
@@ -359,27 +354,18 @@ pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<O
         return Err(Refusal::Recovering);
     }
     let object = cx.store.replica.read(address).map_err(|error| {
-        cx.store
-            .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error);
+        cx.on_damaged_record(address.partition, &error);
         Refusal::Damaged
     })?;
     Ok(if is_strong { object.with_latest_only() } else { object })
 }
 
 pub(super) fn size(event: &KeyEvent) -> usize {
+    let size = |version: &Version| version.value.len() + EVENT_BYTES;
     let values: usize = match &event.state {
-        KeyState::Present { versions, .. } => versions.iter().map(|version| version.value.len() + EVENT_BYTES).sum(),
-        KeyState::Exported(export) => export
-            .versions()
-            .iter()
-            .map(|(_, version)| version.value.len() + EVENT_BYTES)
-            .sum(),
-        KeyState::Object(both) => both
-            .0
-            .versions()
-            .iter()
-            .map(|(_, version)| version.value.len() + EVENT_BYTES)
-            .sum(),
+        KeyState::Present { versions, .. } => versions.iter().map(size).sum(),
+        KeyState::Exported(export) => export.versions().iter().map(|(_, version)| size(version)).sum(),
+        KeyState::Object(both) => both.0.versions().iter().map(|(_, version)| size(version)).sum(),
         KeyState::Absent { .. } | KeyState::Digest(_) => 0,
     };
     EVENT_BYTES + event.key.as_bytes().len() + values

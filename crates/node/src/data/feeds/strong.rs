@@ -81,7 +81,7 @@ pub(super) fn shown(object: &Object, policy: ConflictPolicy) -> Vec<Version> {
 
 /// Adds the staged writes of the groups of which the events show one.
 pub(super) fn add_staged(cx: &mut Context<'_>, pull: &Pull, pulled: &mut Pulled) -> Result<(), Refusal> {
-    let staged = cx.store.replica.staged_keys(pull.placement);
+    let staged = cx.store.replica.changes().staged_keys(pull.placement);
     let staged =
         staged.filter(|address| address.bucket == pull.bucket && address.key.as_bytes().starts_with(&pull.prefix));
     let staged: BTreeMap<_, Address> = staged.map(|address| (address.key.clone(), address)).gather();
@@ -91,12 +91,8 @@ pub(super) fn add_staged(cx: &mut Context<'_>, pull: &Pull, pulled: &mut Pulled)
         .values()
         .filter(|address| torn.contains(&group_of(address)) && !sent.contains(&address.key))
     {
-        if let Some(change) = cx
-            .store
-            .replica
-            .staged_change(address)
-            .filter(|_| pull.part.positions().contains(&address.position))
-        {
+        let change = cx.store.replica.changes().last_staged(address);
+        if let Some(change) = change.filter(|_| pull.part.positions().contains(&address.position)) {
             let object = read_for_feed(cx, address)?;
             pulled.events.push(event_of(cx, pull, &change, object)?);
         }

@@ -21,6 +21,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
+use annulus_storage::stream;
 
 use self::covers::Covers;
 use self::cross_region::{MAX_QUEUED, Window};
@@ -346,7 +347,7 @@ impl CatchUp {
             debug_assert!(self.shared.contains(to, partition), "only co-owners get a clock");
             let clock = store.replica.clock(partition).clone();
             let contents = store.replica.contents_hash(partition);
-            let state = state_hash(store.replica.clock_hash(partition), contents);
+            let state = state_hash(store.replica.clocks().hash(partition), contents);
             co_owner.sent_states.insert(partition, state);
             bytes += 24 + 24 * clock.spans().count();
             clocks.push(PartitionClock {
@@ -403,7 +404,7 @@ impl CatchUp {
             }
         }
         if !self.streams.contains_key(&partition) {
-            store.replica.abandon_stream(partition);
+            stream::abandon(&mut store.replica, partition);
         }
         store.record_caught_up(cluster, peer, partition);
     }
@@ -514,11 +515,11 @@ impl CatchUp {
     /// Removes from the log the dots that every owner has.
     fn release_log(&mut self, cluster: &Cluster, store: &mut Store, partition: PartitionId) {
         // This is called for every partition once a second. Usually nothing has changed since the last time.
-        let log = store.replica.log_length(partition);
+        let log = store.replica.log().index().length(partition);
         if log == 0 {
             return;
         }
-        let state = store.replica.clock_hash(partition);
+        let state = store.replica.clocks().hash(partition);
         if self.released.get(partition) == Some(&(state, log)) {
             return;
         }
@@ -532,8 +533,8 @@ impl CatchUp {
             }
         }
         let everywhere = clock.difference(&lacking);
-        store.replica.release_log(partition, &everywhere);
-        let left = store.replica.log_length(partition);
+        store.replica.log_mut().release(partition, &everywhere);
+        let left = store.replica.log().index().length(partition);
         debug_assert!(left <= log, "a release adds no entry");
         self.released.insert(partition, (state, left));
     }

@@ -217,7 +217,7 @@ impl Closing {
                     && cx.store.losses_mut().try_allow_closing(cluster, cx.catalog)
                 {
                     // A shelved clock may have a write that the owners have lost, and this node may not know that yet.
-                    cx.store.replica.drop_open_from_shelf(from.0, below);
+                    cx.store.replica.shelf_mut().drop_open(from.0, below);
                     // A recovering partition is left out of the count, and no later ballot may come for it.
                     cx.store.end_lone_recoveries(cluster);
                     let dots = dots_before(cluster, cx.store, from, below);
@@ -355,7 +355,7 @@ impl Requests {
             .matching(|task| !task.dots().before(node.0, below).is_empty());
         // Any hint counts, because its dots could only be checked by reading it from disk. With all members up, hints are
         // delivered soon.
-        store.replica.hint_summary().is_empty() && bringing.next().is_none()
+        store.replica.hints().is_empty() && bringing.next().is_none()
     }
 }
 
@@ -376,7 +376,7 @@ fn count_step(cluster: &Cluster) -> ClosingStep {
 /// Hashes of the dots of these incarnations, for each partition in which they are not closed.
 fn dots_before(cluster: &Cluster, store: &Store, node: NodeId, below: u64) -> Vec<PartitionDots> {
     let closed = CausalContext::closed_below(node.0, below);
-    let open = store.replica.partitions().filter_map(|partition| {
+    let open = store.replica.clocks().partitions().filter_map(|partition| {
         let dots = store.replica.clock(partition).before(node.0, below);
         let is_open = !dots.is_empty() && dots != closed;
         (is_open && store.has_complete_clock(cluster, partition)).then(|| PartitionDots {

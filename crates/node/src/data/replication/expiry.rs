@@ -15,10 +15,9 @@ use std::time::Duration;
 use annulus_causality::{Dot, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, DeltaKind};
-use annulus_storage::Expiring;
+use annulus_storage::{Expiring, expiry};
 
 use crate::cluster::Cluster;
-use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::participants::{RequestNodes, all_owners};
 use crate::data::request::read::send_unasked;
@@ -64,12 +63,7 @@ impl Expiry {
         if cluster.now() < self.next_round {
             return;
         }
-        // A delete needs disk space before it frees any.
-        let is_over = match cx
-            .store
-            .readiness(cluster)
-            .and_then(|()| cx.store.check_disk_space(cluster, Stores::Nothing))
-        {
+        let is_over = match cx.store.check_may_delete(cluster) {
             Ok(()) if cluster.is_epoch_confirmed() => self.expiry_round(cx),
             _ => true,
         };
@@ -88,7 +82,7 @@ impl Expiry {
     fn expiry_round(&mut self, cx: &mut Context<'_>) -> bool {
         let cluster = cx.cluster;
         let until = cluster.wall_millis_of_any().end().saturating_sub(margin(cluster));
-        let found = match cx.store.replica.expiring(self.last.as_ref(), until, MAX_LOOKS) {
+        let found = match expiry::eventual_keys(&cx.store.replica, self.last.as_ref(), until, MAX_LOOKS) {
             Ok(found) => found,
             Err(error) => {
                 cx.outbox.warn_once(
@@ -105,7 +99,10 @@ impl Expiry {
             let own = addresses.filter(|address| is_first(&all_owners(cluster, store, address)));
             match stage {
                 Stage::Names => Vec::new(),
-                Stage::Objects => store.replica.fetch_keys(own.take(MAX_DELETES).cloned(), VALUE_BYTES),
+                Stage::Objects => store
+                    .replica
+                    .disk()
+                    .fetch_keys(own.take(MAX_DELETES).cloned(), VALUE_BYTES),
             }
         };
         if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
@@ -159,8 +156,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &Req
     let known = match cx.store.replica.read(address) {
         Ok(known) => known,
         Err(error) => {
-            cx.store
-                .on_damaged_record(cluster, cx.outbox, address.partition, &error);
+            cx.on_damaged_record(address.partition, &error);
             return 0;
         }
     };
@@ -183,9 +179,8 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &Req
     expired.union(&known.with_included_totals(known.removable_deductions().filter(is_settled).collect()));
     if expired.is_empty() {
         // After damage or an upgrade, the index may not match the object.
-        if let Err(error) = cx.store.replica.check_expiry(expiring) {
-            cx.store
-                .on_damaged_record(cluster, cx.outbox, address.partition, &error);
+        if let Err(error) = expiry::correct(&mut cx.store.replica, expiring) {
+            cx.on_damaged_record(address.partition, &error);
         }
         return bytes;
     }
@@ -197,11 +192,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &Req
         kind: DeltaKind::Expiry,
     });
     // If a record is damaged, `apply` has begun to recover the partition.
-    if cx
-        .store
-        .apply_delta(cluster, cx.outbox, address, Delta::clone(&delta))
-        .is_ok()
-    {
+    if cx.apply_delta(address, Delta::clone(&delta)).is_ok() {
         cx.outbox.counters.versions_expired += expired.count();
         // No answer is needed: an owner that misses the delete catches up.
         send_unasked(cluster, cx.outbox, who.live_owners().collect(), &delta);

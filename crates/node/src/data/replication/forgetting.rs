@@ -13,12 +13,11 @@ use annulus_coordinator::{LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 use annulus_sorting::Gather as _;
-use annulus_storage::{Deletion, EngineError};
+use annulus_storage::{Deletion, EngineError, deleted};
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, source_origins};
-use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
@@ -104,21 +103,15 @@ impl Forgetting {
         if self.next_deadline(cx.store, cx.catalog).is_none_or(|at| at > now) {
             return;
         }
-        if cx
-            .store
-            .readiness(cluster)
-            .and_then(|()| cx.store.check_disk_space(cluster, Stores::Nothing))
-            .is_err()
-            || !cluster.time().is_known()
-        {
+        if cx.store.check_may_delete(cluster).is_err() || !cluster.time().is_known() {
             self.next_round = now + Duration::from_secs(1);
             return;
         }
         let needed = |store: &Store, stage| match stage {
-            Stage::Names => store.replica.fetch_index(&self.from, MAX_LOOKS),
+            Stage::Names => store.replica.disk().fetch_index(&self.from, MAX_LOOKS),
             Stage::Objects => {
-                let page = store.replica.deleted_keys(&self.from, MAX_LOOKS).unwrap_or_default();
-                store.replica.fetch_keys(page.addresses, usize::MAX)
+                let page = deleted::keys(&store.replica, &self.from, MAX_LOOKS).unwrap_or_default();
+                store.replica.disk().fetch_keys(page.addresses, usize::MAX)
             }
         };
         if self.earlier.is_some() && !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
@@ -145,7 +138,7 @@ impl Forgetting {
 
 /// Returns where to go on.
 fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Result<Option<Bytes>, EngineError> {
-    let page = cx.store.replica.deleted_keys(from, MAX_LOOKS)?;
+    let page = deleted::keys(&cx.store.replica, from, MAX_LOOKS)?;
     // With many buckets, the present cutoffs take long to find. Most rounds meet no deleted key, and need none.
     if page.addresses.is_empty() {
         return Ok(page.next);
@@ -160,7 +153,7 @@ fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Resul
                 && now.wall_ms > earlier.unlinked.wall_ms;
             !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
         };
-        cx.outbox.counters.deletes_forgotten += u64::from(cx.store.replica.forget_deleted(address, is_needed)?);
+        cx.outbox.counters.deletes_forgotten += u64::from(deleted::forget(&mut cx.store.replica, address, is_needed)?);
     }
     Ok(page.next)
 }

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, HintOffer, Message};
+use annulus_protocol::{Delta, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
 use annulus_sorting::{Gather as _, Order as _};
-use annulus_storage::{Brings, Hint, OverdueHint};
+use annulus_storage::{Brings, Hint};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -108,7 +108,7 @@ impl Handoff {
         take_own_hints(cx);
         reassign_overdue_hints(cx);
         self.reassign_moved_hints(cx);
-        let waiting = cx.store.replica.hint_summary();
+        let waiting = cx.store.replica.hints().summary();
         for &owner in waiting.keys() {
             if owner != cluster.me() && cluster.is_reachable(owner) && !self.is_delivering(owner, now) {
                 self.skip_sent(owner, now);
@@ -125,13 +125,8 @@ impl Handoff {
     fn reassign_moved_hints(&mut self, cx: &mut Context<'_>) {
         if self.checked_in != cx.cluster.epoch() {
             self.checked_in = cx.cluster.epoch();
-            self.to_check = cx
-                .store
-                .replica
-                .hint_summary()
-                .keys()
-                .map(|owner| (*owner, (0, false)))
-                .gather();
+            let owners = cx.store.replica.hints().summary().into_keys();
+            self.to_check = owners.map(|owner| (owner, (0, false))).gather();
         }
         for (owner, (last, has_failed)) in std::mem::take(&mut self.to_check) {
             if let Some(next) = reassign_moved(cx, owner, last, has_failed) {
@@ -144,14 +139,8 @@ impl Handoff {
     fn offer_hints(&mut self, cx: &mut Context<'_>, owner: NodeId) {
         debug_assert_ne!(owner, cx.cluster.me(), "a node stores its own hints itself");
         let last = self.deliveries.get(&owner).map_or(0, |delivery| delivery.last);
-        let hints = match cx.store.replica.hints(owner, last, WINDOW) {
-            Ok(hints) => hints,
-            Err(error) => {
-                return cx.outbox.warn_once(
-                    "hints",
-                    format!("Hints cannot be read: {error}. The node will try again."),
-                );
-            }
+        let Some(hints) = read_window(cx, owner, last) else {
+            return;
         };
         if hints.is_empty() {
             self.deliveries.remove(&owner);
@@ -166,15 +155,10 @@ impl Handoff {
             debug_assert!(sequence > last, "hints are offered in order");
             last = sequence;
             if !cx.cluster.takes_hints(owner, partition) {
-                let hint = OverdueHint {
-                    owner,
-                    sequence,
-                    partition,
-                };
-                reassign_hint(cx, hint);
+                reassign_hint(cx, owner, sequence, partition);
                 continue;
             }
-            cx.store.replica.stop_folding_hint(owner, sequence);
+            cx.store.replica.hints_mut().stop_folding(owner, sequence);
             let offer = offer(cx.cluster, cx.store, hint, self.offset);
             bytes += offer.at.key.as_bytes().len() + 24 * (offer.context.spans().count() + 4);
             offers.push(offer);
@@ -202,28 +186,15 @@ impl Handoff {
         let sequences = sequences.iter().filter_map(|sequence| sequence.checked_sub(offset));
         let wanted: BTreeSet<u64> = sequences.gather();
         let hints = match wanted.first() {
-            None => Ok(Vec::new()),
-            Some(first) => cx.store.replica.hints(owner, first.saturating_sub(1), WINDOW),
+            None => Some(Vec::new()),
+            Some(first) => read_window(cx, owner, first.saturating_sub(1)),
         };
-        let hints = match hints {
-            Ok(hints) => hints,
-            Err(error) => {
-                return cx.outbox.warn_once(
-                    "hints",
-                    format!("Hints cannot be read: {error}. The node will try again."),
-                );
-            }
-        };
+        let Some(hints) = hints else { return };
         let delivery = self.deliveries.entry(owner).or_default();
         delivery.progress = now.monotonic;
         for hint in hints.into_iter().filter(|hint| wanted.contains(&hint.sequence)) {
             delivery.sent.insert(hint.sequence);
-            let delta = Delta {
-                at: cx.store.wire(cx.cluster, &hint.address),
-                dots: hint.dots,
-                object: hint.object,
-                kind: DeltaKind::Write,
-            };
+            let delta = cx.store.delta(cx.cluster, &hint.address, hint.dots, hint.object);
             cx.outbox.send(
                 owner,
                 Message::Hint {
@@ -232,7 +203,7 @@ impl Handoff {
                 },
             );
             if planted(Mutant::HintForgottenWhenSent) {
-                cx.store.replica.forget_hint(owner, hint.sequence);
+                cx.store.replica.hints_mut().forget(owner, hint.sequence);
             }
         }
         if delivery.sent.is_empty() {
@@ -245,7 +216,7 @@ impl Handoff {
         let Some(sequence) = sequence.checked_sub(self.offset) else {
             return;
         };
-        cx.store.replica.forget_hint(owner, sequence);
+        cx.store.replica.hints_mut().forget(owner, sequence);
         cx.outbox.counters.hints_delivered += 1;
         let deliveries = &mut self.deliveries;
         let Some(delivery) = deliveries
@@ -264,13 +235,20 @@ impl Handoff {
     }
 }
 
+/// An owner's hints after `last`, as many as are offered at once. Logs a warning if they cannot be read.
+fn read_window(cx: &mut Context<'_>, owner: NodeId, last: u64) -> Option<Vec<Hint>> {
+    let hints = cx.store.replica.hints().after(owner, last, WINDOW);
+    let warning = |error| format!("Hints cannot be read: {error}. The node will try again.");
+    hints.map_err(|error| cx.outbox.warn_once("hints", warning(error))).ok()
+}
+
 /// Stores the writes that this node has kept as hints for itself while its epoch was unconfirmed. Those that it no longer owns go to their
 /// present owners. See [`crate::cluster::epoch`].
 fn take_own_hints(cx: &mut Context<'_>) {
     let cluster = cx.cluster;
     let (me, mut last, mut taken) = (cluster.me(), 0, 0);
     while cx.store.has_own_hints && taken == 0 {
-        let Ok(hints) = cx.store.replica.hints(me, last, WINDOW) else {
+        let Ok(hints) = cx.store.replica.hints().after(me, last, WINDOW) else {
             return;
         };
         if hints.is_empty() {
@@ -281,18 +259,9 @@ fn take_own_hints(cx: &mut Context<'_>) {
             let (sequence, partition) = (hint.sequence, hint.address.partition);
             last = sequence;
             if !cluster.takes_hints(me, partition) {
-                let hint = OverdueHint {
-                    owner: me,
-                    sequence,
-                    partition,
-                };
-                taken += usize::from(reassign_hint(cx, hint).is_some());
-            } else if cx
-                .store
-                .apply(cluster, cx.outbox, &hint.address, hint.object, &hint.dots)
-                .is_ok()
-            {
-                cx.store.replica.forget_hint(me, sequence);
+                taken += usize::from(reassign_hint(cx, me, sequence, partition).is_some());
+            } else if cx.apply(&hint.address, hint.object, &hint.dots).is_ok() {
+                cx.store.replica.hints_mut().forget(me, sequence);
                 taken += 1;
             }
         }
@@ -305,7 +274,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
 
 /// Checks some of an owner's hints, beginning after `last`. Returns where to go on, or `None` if all are done.
 fn reassign_moved(cx: &mut Context<'_>, owner: NodeId, mut last: u64, mut has_failed: bool) -> Option<(u64, bool)> {
-    let hints = cx.store.replica.hints(owner, last, WINDOW).ok()?;
+    let hints = cx.store.replica.hints().after(owner, last, WINDOW).ok()?;
     if hints.is_empty() {
         return has_failed.then_some((0, false));
     }
@@ -313,80 +282,61 @@ fn reassign_moved(cx: &mut Context<'_>, owner: NodeId, mut last: u64, mut has_fa
         last = sequence;
         let partition = address.partition;
         if !cx.cluster.takes_hints(owner, partition) {
-            let hint = OverdueHint {
-                owner,
-                sequence,
-                partition,
-            };
-            has_failed |= reassign_hint(cx, hint).is_none();
+            has_failed |= reassign_hint(cx, owner, sequence, partition).is_none();
         }
     }
     Some((last, has_failed))
 }
 
 fn reassign_overdue_hints(cx: &mut Context<'_>) {
-    let mut bytes = 0;
-    for hint in cx.store.replica.overdue_hints(cx.cluster.wall_millis()) {
+    let (mut bytes, again) = (0, cx.cluster.wall_millis().saturating_add(OVERDUE_AGAIN_MILLIS));
+    for hint in cx.store.replica.hints().overdue(cx.cluster.wall_millis()) {
         if bytes >= WINDOW {
             return;
         }
         if planted(Mutant::OverdueHintDropped) {
-            cx.store.replica.forget_hint(hint.owner, hint.sequence);
+            cx.store.replica.hints_mut().forget(hint.owner, hint.sequence);
             continue;
         }
-        match reassign_hint(cx, hint) {
+        match reassign_hint(cx, hint.owner, hint.sequence, hint.partition) {
             Some(reassigned) => bytes += reassigned,
-            None => cx
-                .store
-                .replica
-                .postpone_hint(hint, cx.cluster.wall_millis().saturating_add(OVERDUE_AGAIN_MILLIS)),
+            None => cx.store.replica.hints_mut().postpone(hint, again),
         }
     }
 }
 
 /// Replaces a hint by hints for two other owners. If this node is one of them, it stores the write itself. Returns the size
 /// in bytes, or `None` if too few owners can take the hint. The hint then stays.
-fn reassign_hint(cx: &mut Context<'_>, hint: OverdueHint) -> Option<usize> {
+fn reassign_hint(cx: &mut Context<'_>, owner: NodeId, sequence: u64, partition: PartitionId) -> Option<usize> {
     let cluster = cx.cluster;
-    let OverdueHint {
-        owner,
-        sequence,
-        partition,
-    } = hint;
+
     let recipients = new_recipients(cluster, partition, owner)?;
     debug_assert!(!recipients.contains(&owner), "the copies must outlive this hint");
-    let stored = cx.store.replica.hints(owner, sequence.saturating_sub(1), 0).ok()?;
-    let stored = stored.into_iter().find(|stored| stored.sequence == sequence)?;
+    let stored = cx.store.replica.hints().after(owner, sequence.saturating_sub(1), 0);
+    let stored = stored.ok()?.into_iter().find(|stored| stored.sequence == sequence)?;
     debug_assert_eq!(stored.address.partition, partition, "a hint goes to its key's owners");
-    let values = stored.object.versions().iter().map(|(_, version)| version.value.len());
-    let bytes = values.sum();
+    let bytes = stored.object.value_bytes();
     let deadline = hint_deadline(cluster);
     let mut kept = Vec::new();
-    for recipient in recipients
-        .iter()
-        .copied()
-        .filter(|recipient| *recipient != cluster.me())
-    {
+    for &recipient in recipients.iter().filter(|recipient| **recipient != cluster.me()) {
         // Another owner's hint for the same write may have been reassigned before. Without this check, hints would multiply.
-        if cx.store.replica.has_hint(recipient, &stored.address, &stored.dots) {
+        let hints = cx.store.replica.hints();
+        if hints.contains(recipient, &stored.address, &stored.dots) {
             continue;
         }
-        match cx.store.replica.copy_hint(&stored, recipient, deadline) {
+        match cx.store.replica.hints_mut().copy(&stored, recipient, deadline) {
             Ok(sequence) => kept.push((recipient, sequence)),
             Err(_) => {
                 kept.into_iter()
-                    .for_each(|(recipient, sequence)| cx.store.replica.forget_hint(recipient, sequence));
+                    .for_each(|(recipient, sequence)| cx.store.replica.hints_mut().forget(recipient, sequence));
                 return None;
             }
         }
     }
     if recipients.contains(&cluster.me()) {
-        let Hint {
-            address, dots, object, ..
-        } = stored;
-        cx.store.apply(cluster, cx.outbox, &address, object, &dots).ok()?;
+        cx.apply(&stored.address, stored.object, &stored.dots).ok()?;
     }
-    cx.store.replica.forget_hint(owner, sequence);
+    cx.store.replica.hints_mut().forget(owner, sequence);
     cx.outbox.counters.hints_reassigned += 1;
     let owner = cluster.name_of(owner);
     let recipients: Vec<String> = recipients
@@ -423,11 +373,8 @@ pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<Hint
     }
     let mut sequences = Vec::new();
     for offer in offers.into_iter().take(MAX_OFFERS) {
-        let Some(address) = cx
-            .store
-            .address_of(cluster, &offer.at)
-            .filter(|address| cluster.takes_hints(cluster.me(), address.partition))
-        else {
+        let address = cx.store.address_of(cluster, &offer.at);
+        let Some(address) = address.filter(|address| cluster.takes_hints(cluster.me(), address.partition)) else {
             continue;
         };
         let brings = Brings {
@@ -453,20 +400,15 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
     let Some(address) = cx.store.address_of(cluster, &delta.at) else {
         return;
     };
-    if cx
-        .store
-        .check_disk_space(cluster, Stores::in_delta(&delta.object))
-        .is_err()
+    let stores = Stores::in_delta(&delta.object);
+    if cx.store.check_disk_space(cluster, stores).is_err()
         || !cluster.takes_hints(cluster.me(), address.partition)
         || cluster.may_be_lost(from)
     {
         return;
     }
     observe_stamps(cx, delta);
-    match cx
-        .store
-        .apply(cluster, cx.outbox, &address, delta.object.clone(), &delta.dots)
-    {
+    match cx.apply(&address, delta.object.clone(), &delta.dots) {
         Ok(()) => {
             cx.outbox.counters.hints_taken += 1;
             cx.store.durable.after_sync(Completion::Hint { peer: from, sequence });

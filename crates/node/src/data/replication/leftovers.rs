@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use annulus_causality::Instant;
 use annulus_coordinator::Losses;
 use annulus_ring::PartitionId;
+use annulus_storage::discard;
 use bytes::Bytes;
 
 use crate::cluster::Cluster;
@@ -69,7 +70,7 @@ impl Leftovers {
             same => same,
         };
         if store.has_leftovers {
-            let partitions = store.replica.partitions();
+            let partitions = store.replica.clocks().partitions();
             let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.holds(*partition)).collect();
             for partition in unwanted {
                 if may_shelve && held_before.contains(&partition) && !store.replica.is_recovering(partition) {
@@ -83,7 +84,7 @@ impl Leftovers {
 
     /// A peer may come back with an older disk, or hold a ballot without this node. The news of its loss could come too late for the shelf.
     pub(crate) fn on_unreachable(&mut self, store: &mut Store) {
-        store.replica.clear_shelf();
+        store.replica.shelf_mut().clear();
         if let SeenRing::Changing(_) = self.ring {
             self.ring = SeenRing::Unknown;
         }
@@ -100,19 +101,19 @@ impl Leftovers {
         let budget = cluster.settings().discard_bytes;
         let needed = |store: &Store, stage| match stage {
             Stage::Names => Vec::new(),
-            Stage::Objects => store.replica.fetch_discard(&from, budget),
+            Stage::Objects => discard::fetch(&store.replica, &from, budget),
         };
         if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
         let (me, topology) = (cluster.me(), cluster.formed().ok().map(|formed| &formed.topology));
         let is_wanted = |partition: PartitionId| topology.is_some_and(|topology| topology.is_holder(me, partition));
-        match cx.store.replica.discard(from, is_wanted, budget) {
+        match discard::step(&mut cx.store.replica, from, is_wanted, budget) {
             Ok(next) => self.next_key = next,
             Err(error) => cx.store.on_unreadable(cx.outbox, "leftovers", &error),
         }
         cx.store.has_leftovers = self.next_key.is_some();
-        let pause = if cx.store.replica.is_engine_behind() {
+        let pause = if cx.store.replica.engine().is_behind() {
             cluster.settings().discard_pause * LONGER_PAUSE
         } else {
             cluster.settings().discard_pause

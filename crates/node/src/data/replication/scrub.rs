@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::PartitionId;
-use annulus_storage::Scrubbed;
+use annulus_storage::{Scrubbed, index_check, scrub};
 
 use self::rate::{LEISURE, daily_rate};
 use crate::data::Context;
@@ -112,7 +112,10 @@ impl Scrub {
     fn rate_after(&mut self, cx: &Context<'_>, bytes: usize) -> f64 {
         let (settings, now) = (cx.cluster.settings(), cx.cluster.now());
         let limit = settings.scrub_bytes_per_second as f64;
-        let (is_busy, reads_wait) = (cx.store.clients.is_busy(cx.cluster), cx.store.replica.reads_wait());
+        let (is_busy, reads_wait) = (
+            cx.store.clients.is_busy(cx.cluster),
+            cx.store.replica.engine().reads_wait(),
+        );
         if self.is_urgent || !(is_busy || reads_wait) {
             return limit;
         }
@@ -122,7 +125,8 @@ impl Scrub {
             least = least.min(bytes.max(SCRUB_BYTES) as f64);
         }
         if self.size_due <= now {
-            (self.stored_bytes, self.size_due) = (cx.store.replica.stored_size().bytes, now + settings.scrub_interval);
+            (self.stored_bytes, self.size_due) =
+                (cx.store.replica.engine().stored().bytes, now + settings.scrub_interval);
         }
         daily_rate(self.stored_bytes, least, limit)
     }
@@ -142,7 +146,7 @@ impl LastCopyCheck {
         }
         let pause = match step(cx, &mut self.readahead, Some(from)) {
             Ok(step) if !step.is_mended => {
-                cx.store.replica.restart_sub_range();
+                scrub::restart_sub_range(&mut cx.store.replica);
                 Duration::from_secs(1)
             }
             Ok(step) => {
@@ -167,12 +171,12 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
     let cluster = cx.cluster;
     let needed = |store: &Store, stage| match stage {
         Stage::Names => Vec::new(),
-        Stage::Objects => store.replica.fetch_scrub(at, SCRUB_BYTES),
+        Stage::Objects => scrub::fetch(&store.replica, at, SCRUB_BYTES),
     };
     if !readahead.is_done(cluster, cx.store, cx.outbox, needed) {
         return Err(LOOK_FOR_FETCHES);
     }
-    let scrubbed = cx.store.replica.scrub(at, SCRUB_BYTES).map_err(|error| {
+    let scrubbed = scrub::step(&cx.store.replica, at, SCRUB_BYTES).map_err(|error| {
         cx.store.on_unreadable(cx.outbox, "scrub", &error);
         Duration::from_secs(1)
     })?;
@@ -181,7 +185,7 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
     // A node may still have data of partitions that now belong to others. These cannot recover.
     for partition in scrubbed.damaged.iter().filter(|partition| cluster.holds(**partition)) {
         let error = "the stored data does not match its fingerprints";
-        cx.store.on_damaged_record(cluster, cx.outbox, *partition, &error);
+        cx.on_damaged_record(*partition, &error);
         is_mended &= cx.store.replica.is_recovering(*partition);
     }
     Ok(Step { scrubbed, is_mended })
@@ -189,7 +193,7 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
 
 /// Repairs the records that are damaged on the disk, but whole in the engine's cache. Returns whether the disk had room for that.
 fn rewrite_endangered(cx: &mut Context<'_>) -> bool {
-    let Ok(count) = cx.store.replica.rewrite_endangered() else {
+    let Ok(count) = scrub::rewrite_endangered(&mut cx.store.replica) else {
         return false;
     };
     if count > 0 {
@@ -210,26 +214,26 @@ impl IndexCheck {
 
     pub(crate) fn next_deadline(&self, store: &Store) -> Option<Instant> {
         self.pace
-            .next_deadline(!store.replica.is_index_checked() && store.failed.is_none())
+            .next_deadline(!index_check::is_done(&store.replica) && store.failed.is_none())
     }
 
     /// After records were lost, removes their keys from the index, a few at a time.
     pub(crate) fn check_some(&mut self, cx: &mut Context<'_>) {
         let now = cx.cluster.now();
         if !self.pace.is_due(now, cx.store.clients.is_busy(cx.cluster))
-            || cx.store.replica.is_index_checked()
+            || index_check::is_done(&cx.store.replica)
             || cx.store.failed.is_some()
         {
             return;
         }
         let needed = |store: &Store, stage| match stage {
-            Stage::Names => store.replica.fetch_index_to_check(CHECKED_KEYS),
-            Stage::Objects => store.replica.fetch_objects_to_check(CHECKED_KEYS),
+            Stage::Names => index_check::fetch_names(&store.replica, CHECKED_KEYS),
+            Stage::Objects => index_check::fetch_objects(&store.replica, CHECKED_KEYS),
         };
         if !self.readahead.is_done(cx.cluster, cx.store, cx.outbox, needed) {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
-        let checked = cx.store.replica.check_index(CHECKED_KEYS);
+        let checked = index_check::step(&mut cx.store.replica, CHECKED_KEYS);
         let pause = match &checked {
             Ok(()) => Duration::from_millis(1),
             Err(_) => Duration::from_secs(1),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use annulus_causality::Instant;
+use annulus_storage::splitting;
 
 use crate::data::Context;
 use crate::data::replication::pace::Pace;
@@ -41,12 +42,12 @@ impl Splitting {
         let budget = cluster.settings().split_bytes * if is_busy { 1 } else { IDLE_FACTOR };
         let needed = |store: &Store, stage| match stage {
             Stage::Names => Vec::new(),
-            Stage::Objects => store.replica.fetch_for_split(budget),
+            Stage::Objects => splitting::fetch(&store.replica, budget),
         };
         if !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
             return self.pace.rest(now, LOOK_FOR_FETCHES);
         }
-        match cx.store.replica.prepare_split(budget) {
+        match splitting::step(&mut cx.store.replica, budget) {
             Ok(()) => self.pace.rest(now, PAUSE),
             Err(error) => {
                 self.pace.rest(now, Duration::from_secs(1));
@@ -57,5 +58,5 @@ impl Splitting {
 }
 
 fn has_work(store: &Store) -> bool {
-    store.replica.unprepared_partitions() > 0 && store.failed.is_none()
+    splitting::unprepared(&store.replica) > 0 && store.failed.is_none()
 }

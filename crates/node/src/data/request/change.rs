@@ -13,7 +13,7 @@ use annulus_causality::{
 };
 use annulus_coordinator::{Failure, Mode, ReadRound, is_forever};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, Promise};
+use annulus_protocol::Promise;
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -146,9 +146,7 @@ impl Requests {
             }
             None => plan.who.is_owner(),
         };
-        cx.store
-            .stamps
-            .observe_versions(cluster, before.versions().iter().map(|(_, version)| version));
+        cx.store.stamps.observe_object(cluster, &before);
         let (modified, expires) = stamp_write(cluster, cx.store, options.expiry);
         let lifetime = match expires {
             None => Lifetime::OfTheCounter,
@@ -180,12 +178,7 @@ impl Requests {
         let mut seen = object.context().clone();
         seen.union(&change.context.unwrap_or_default());
         let token = cluster.seal_operation(&address, &seen, &known, &object);
-        let mut delta = Delta {
-            at: cx.store.wire(cluster, &address),
-            dots,
-            object,
-            kind: DeltaKind::Write,
-        };
+        let mut delta = cx.store.delta(cluster, &address, dots, object);
         let (mut count, mut abridged) = (None, None);
         if sends_all {
             let whole = known.join(delta.object.clone());

@@ -89,9 +89,7 @@ impl Requests {
             .missed
             .into_iter()
             .fold(write.delta.object.clone(), Object::join);
-        cx.store
-            .stamps
-            .observe_versions(cx.cluster, all.versions().iter().map(|(_, version)| version));
+        cx.store.stamps.observe_object(cx.cluster, &all);
         let latest = all.versions().iter().map(|(_, version)| version.modified).max();
         let context = match hearing.promise {
             Promise::IsSeen => {

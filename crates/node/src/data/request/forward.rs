@@ -447,7 +447,9 @@ impl Requests {
         }
         if let Ok(Answer::Found(found)) = &reply {
             // The client's next write through this node must be later than what it is shown.
-            cx.store.stamps.observe_versions(cx.cluster, &found.versions);
+            for version in &found.versions {
+                _ = cx.store.stamps.observe(cx.cluster, version.modified);
+            }
         }
         match reply {
             Err(Failure::Contended { token, latest }) if !work.request.operation.is_conditional() => {

@@ -236,10 +236,7 @@ impl Requests {
         debug_assert!(forwarded.is_none() || request.operation.writes(), "a read has no dot");
         let serves = match request.operation {
             Operation::Get => !cx.store.replica.is_recovering(address.partition),
-            _ => cx
-                .store
-                .confirmation
-                .may_coordinate(cluster, &cx.store.replica, address.partition, options.mode),
+            _ => cx.store.may_coordinate(cluster, address.partition, options.mode),
         };
         // A new owner that still copies the partition is not asked for it yet. Until then, it can stand in for others like any node.
         if cluster.owns(address.partition) && !serves {
@@ -444,14 +441,10 @@ pub(super) fn has_what_was_forgotten(
     partition: PartitionId,
     options: &ResolvedOptions,
 ) -> bool {
+    let confirmation = &store.confirmation;
     match options.least {
         0 => true,
-        1 => {
-            cluster.owns(partition)
-                && store
-                    .confirmation
-                    .has_caught_up_with(cluster, partition, 1, Counted::All)
-        }
+        1 => cluster.owns(partition) && confirmation.has_caught_up_with(cluster, partition, 1, Counted::All),
         _ => false,
     }
 }

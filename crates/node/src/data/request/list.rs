@@ -172,10 +172,7 @@ impl Requests {
             let part = local_part(cx, &peer_list(cx, id, cluster.me(), &work, &options));
             let part = part.map_err(|detail| Failure::Damaged { detail })?;
             work.parts.insert(cluster.me(), part);
-            let behind = cx
-                .store
-                .gaps
-                .behind_in(cluster, &cx.store.region_lags, config.placement);
+            let behind = cx.store.behind_in(cluster, config.placement);
             work.answered.push((cluster.me(), behind));
         }
         for &node in &work.waiting {
@@ -283,11 +280,7 @@ fn peer_list(cx: &Context<'_>, id: TaskId, to: NodeId, work: &ListWork, options:
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
     let placement = cx.catalog.bucket_config(cx.cluster, &page.bucket).placement;
-    let result = if !cx
-        .store
-        .clients
-        .admit_peer_request(cx.cluster, cx.outbox, page.deadline)
-    {
+    let result = if !cx.admit_peer_request(page.deadline) {
         Err(Refusal::Expired)
     } else if placement.number() != page.placement.number() || cx.catalog.seal_of(&page.bucket) != page.seal {
         cx.catalog.send_metadata(cx.outbox, from);
@@ -304,7 +297,7 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     let message = Message::Listed {
         request: page.request,
         result,
-        behind: cx.store.gaps.behind_in(cx.cluster, &cx.store.region_lags, placement),
+        behind: cx.store.behind_in(cx.cluster, placement),
     };
     cx.outbox.send(from, message);
 }
@@ -314,19 +307,16 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
     if mode == Mode::Strict && !cluster.is_epoch_confirmed() {
         return false;
     }
+    let confirmation = &store.confirmation;
     let is_confirmed = |partition: PartitionId| {
-        let is_near_enough = || {
-            store
-                .confirmation
-                .has_caught_up_with(cluster, partition, u8::MAX, Counted::Region)
-        };
-        store.confirmation.has_all_acknowledged(cluster, partition)
+        let is_near_enough = || confirmation.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
+        confirmation.has_all_acknowledged(cluster, partition)
             || cluster.is_regional(partition.placement) && is_near_enough()
     };
     let is_complete =
         |partition| !store.replica.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
-    (!store.replica.is_any_recovering() && store.confirmation.is_complete())
+    (!store.replica.is_any_recovering() && confirmation.is_complete())
         || cluster
             .partitions_where(|partition| {
                 partition.placement == placement && cluster.owns(partition) && !is_complete(partition)
@@ -359,7 +349,7 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
     };
     match listed {
         Ok(mut page) => {
-            if (cx.store.has_leftovers || cluster.is_ring_changing()) && cx.store.replica.hint_summary().is_empty() {
+            if (cx.store.has_leftovers || cluster.is_ring_changing()) && cx.store.replica.hints().is_empty() {
                 let partition_of = |key: &Key| cluster.address(bucket, key, placement).map(|address| address.partition);
                 page.keys
                     .retain(|key| partition_of(key).is_ok_and(|partition| lists(cluster, cx.store, partition)));
@@ -368,8 +358,7 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
         }
         Err(error) => {
             if let EngineError::Damaged { key, .. } = &error {
-                cx.store
-                    .on_damaged_index(cluster, cx.catalog, cx.outbox, bucket, key, &error);
+                cx.on_damaged_index(bucket, key, &error);
             }
             Err(error.to_string())
         }

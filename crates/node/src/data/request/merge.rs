@@ -6,7 +6,7 @@ use annulus_causality::{
     Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
 };
 use annulus_coordinator::{Answer, Counted, Failure};
-use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES};
+use annulus_protocol::{DeltaKind, MAX_SIBLINGS_BYTES};
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -100,9 +100,7 @@ impl Requests {
         let actor = cluster.actor();
         let Merge { object, dots, effect } =
             known.merge(own, admitted, || cx.store.replica.next_dot(address.partition, actor));
-        cx.store
-            .stamps
-            .observe_versions(cluster, object.versions().iter().map(|(_, version)| version));
+        cx.store.stamps.observe_object(cluster, &object);
         let effect = match effect {
             MergeEffect::Applied | MergeEffect::Concurrent if brings_copy && caution.has_other_links => {
                 MergeEffect::CopyAdded
@@ -113,16 +111,10 @@ impl Requests {
         };
         // What a repair decides is news even to the cluster that the key came from.
         let is_repaired = caution.keep.is_some() && effect != MergeEffect::Known;
-        let delta = Delta {
-            at: cx.store.wire(cluster, &address),
-            dots,
-            object,
-            kind: if is_repaired {
-                DeltaKind::Write
-            } else {
-                DeltaKind::Merge
-            },
-        };
+        let mut delta = cx.store.delta(cluster, &address, dots, object);
+        if !is_repaired {
+            delta.kind = DeltaKind::Merge;
+        }
         let write = PreparedWrite {
             covers: Default::default(),
             promise: None,

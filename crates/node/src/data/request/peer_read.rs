@@ -8,24 +8,12 @@ use annulus_ring::{Address, NodeId};
 use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::store::Store;
-use crate::outbox::Outbox;
-
-fn hints_of(cx: &mut Context<'_>, address: &Address) -> Result<Known, Refusal> {
-    cx.store.replica.hinted(address).map(Known::Object).map_err(|error| {
-        cx.store.on_damaged_hint(cx.cluster, cx.outbox, &error);
-        Refusal::Damaged
-    })
-}
 
 pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) {
     let result = if !cx.catalog.serves(cx.cluster, &read.at.bucket, read.at.placement) {
         cx.catalog.send_metadata(cx.outbox, from);
         Err(Refusal::Expired)
-    } else if cx
-        .store
-        .clients
-        .admit_peer_request(cx.cluster, cx.outbox, read.deadline)
-    {
+    } else if cx.admit_peer_request(read.deadline) {
         known_to_peer(cx, read)
     } else {
         Err(Refusal::Expired)
@@ -42,17 +30,13 @@ fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refu
     let address = cx.store.address_of(cluster, &request.at).ok_or(Refusal::NotOwner)?;
     cluster.check_epoch(request.epoch)?;
     let Some((r, counted)) = quorum_of(request.asks) else {
-        return hints_of(cx, &address);
+        return cx.read_hints(&address).map(Known::Object).map_err(|_| Refusal::Damaged);
     };
     if is_surely_same(cluster, cx.store, &address, request) {
         return Ok(Known::Same);
     }
-    let object = own_copy(cluster, cx.store, cx.outbox, &address)?;
-    if !cx
-        .store
-        .confirmation
-        .counts_in_read(cluster, address.partition, r, counted)
-    {
+    let (object, partition) = (own_copy(cx, &address)?, address.partition);
+    if !cx.store.confirmation.counts_in_read(cluster, partition, r, counted) {
         return Ok(Known::Unconfirmed(object));
     }
     Ok(match request.omit {
@@ -76,12 +60,11 @@ pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address
     let (Omit::Object { digest }, Some((r, counted))) = (request.omit, quorum_of(request.asks)) else {
         return false;
     };
-    usize::from(r) < cluster.owner_count(address.partition)
+    let partition = address.partition;
+    usize::from(r) < cluster.owner_count(partition)
         && store.remembers_digest(address, digest)
         && check_readable(cluster, store, address).is_ok()
-        && store
-            .confirmation
-            .counts_in_read(cluster, address.partition, r, counted)
+        && store.confirmation.counts_in_read(cluster, partition, r, counted)
 }
 
 /// Whether others may see this node's copy of a key.
@@ -96,15 +79,10 @@ fn check_readable(cluster: &Cluster, store: &Store, address: &Address) -> Result
 }
 
 /// The object that this node shows to others.
-pub(crate) fn own_copy(
-    cluster: &Cluster,
-    store: &mut Store,
-    outbox: &mut Outbox,
-    address: &Address,
-) -> Result<Object, Refusal> {
-    check_readable(cluster, store, address)?;
-    store.read_to_compare(address).map_err(|error| {
-        store.on_damaged_record(cluster, outbox, address.partition, &error);
+pub(crate) fn own_copy(cx: &mut Context<'_>, address: &Address) -> Result<Object, Refusal> {
+    check_readable(cx.cluster, cx.store, address)?;
+    cx.store.read_to_compare(address).map_err(|error| {
+        cx.on_damaged_record(address.partition, &error);
         Refusal::Damaged
     })
 }

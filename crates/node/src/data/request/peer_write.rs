@@ -20,11 +20,7 @@ pub(crate) fn on_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite
     let PeerWrite {
         request, durability, ..
     } = write;
-    if !cx
-        .store
-        .clients
-        .admit_peer_request(cx.cluster, cx.outbox, write.deadline)
-    {
+    if !cx.admit_peer_request(write.deadline) {
         let result = Err(Refusal::Expired);
         let message = Message::WriteDone { request, result };
         return cx.outbox.send(from, message);
@@ -112,8 +108,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
     }
     match hint_for {
         Some(owner) => cx
-            .store
-            .store_hint(cluster, cx.outbox, owner, &address, &delta.dots, delta.object)
+            .store_hint(owner, &address, &delta.dots, delta.object)
             .map(|()| Testimony::default())
             .map_err(|error| {
                 hint_refused(cluster, cx.outbox, owner, &error);

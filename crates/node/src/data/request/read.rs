@@ -8,7 +8,7 @@ use annulus_coordinator::{
     ReadVerdict, Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
+use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -249,16 +249,9 @@ impl Requests {
             Err(failure) => return self.reply(cx, requester, Err(failure)),
         };
         let required = required_near(cluster, cluster.me(), address.partition, &options);
-        let (local, unconfirmed) =
-            if cx
-                .store
-                .confirmation
-                .counts_in_read(cluster, address.partition, required, options.reads)
-            {
-                (known, None)
-            } else {
-                (None, known)
-            };
+        let confirmation = &cx.store.confirmation;
+        let counts = confirmation.counts_in_read(cluster, address.partition, required, options.reads);
+        let (local, unconfirmed) = if counts { (known, None) } else { (None, known) };
         let mut steps = Vec::new();
         let mut round = ReadRound::start(
             &who.as_participants(),
@@ -418,7 +411,7 @@ impl Requests {
         let known = if cluster.holds(address.partition) {
             cx.store.read_stored(&address)
         } else {
-            cx.store.replica.hinted(&address)
+            cx.store.replica.hints().joined(&address)
         };
         let current = match known {
             Ok(local) => local.join(merged.clone()),
@@ -513,8 +506,7 @@ fn known_here(cx: &mut Context<'_>, address: &Address, who: &RequestNodes) -> Op
     match cx.store.read_stored(address) {
         Ok(object) => Some(object),
         Err(error) => {
-            cx.store
-                .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error);
+            cx.on_damaged_record(address.partition, &error);
             None
         }
     }
@@ -574,12 +566,7 @@ fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
         },
         seen: work.seen.as_ref().map(|_| Box::new(merged.context().clone())),
         region: cluster.regions_answering(work.address.partition, work.round.quorum()),
-        behind: cx.store.gaps.behind(
-            cluster,
-            &cx.store.region_lags,
-            work.address.partition,
-            work.round.quorum(),
-        ),
+        behind: cx.store.behind(cluster, work.address.partition, work.round.quorum()),
     }))
 }
 
@@ -592,19 +579,12 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
     let stores = Stores::in_delta(&merged);
     stale.retain(|owner| cluster.has_disk_space(*owner, stores));
     let dots = merged.dots().collect();
-    let delta = Arc::new(Delta {
-        at: cx.store.wire(cluster, address),
-        dots,
-        object: merged,
-        kind: DeltaKind::Write,
-    });
+    let delta = Arc::new(cx.store.delta(cluster, address, dots, merged));
     cx.outbox.counters.read_repairs += stale.len() as u64;
     if stale.contains(&cluster.me()) {
         // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
         // owner meanwhile, there is nothing to repair.
-        let _ = cx
-            .store
-            .apply(cluster, cx.outbox, address, delta.object.clone(), &delta.dots);
+        let _ = cx.apply(address, delta.object.clone(), &delta.dots);
     }
     send_unasked(cluster, cx.outbox, stale, &delta);
 }

@@ -134,15 +134,11 @@ fn keep_hint(cx: &mut Context<'_>, id: TaskId, work: &mut WriteWork, owner: Node
     let mut instead = Vec::new();
     let counts = work.round.quorum().is_fallback_for(cluster.me(), owner);
     let PreparedWrite { address, delta, .. } = &work.write;
-    match cx
-        .store
-        .store_hint(cluster, cx.outbox, owner, address, &delta.dots, delta.object.clone())
-    {
+    let kept = cx.store_hint(owner, address, &delta.dots, delta.object.clone());
+    let durable = &mut cx.store.durable;
+    match kept {
         Ok(()) if counts => match work.options.durability {
-            Durability::Disk => cx
-                .store
-                .durable
-                .await_own_sync(cluster, cx.outbox, id, Completion::Write),
+            Durability::Disk => durable.await_own_sync(cluster, cx.outbox, id, Completion::Write),
             Durability::Memory => work.round.on_answer(cluster.me()),
         },
         Ok(()) => {}

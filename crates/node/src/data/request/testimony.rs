@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use annulus_causality::{CausalContext, ConflictPolicy, Dot, Object, Version};
 use annulus_coordinator::{Counted, Failure, PerOwner, Verdict};
-use annulus_protocol::{Asks, Delta, DeltaKind, Inquiry, Promise, Testimony};
+use annulus_protocol::{Asks, Delta, Inquiry, Promise, Testimony};
 use annulus_ring::{Address, NodeId};
 
 use crate::cluster::regions::majority;
@@ -90,21 +90,21 @@ pub(super) fn store_and_testify(
     inquiry: Option<Inquiry>,
 ) -> Result<Testimony, Failure> {
     let Some(Inquiry { read, promise }) = inquiry else {
-        cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+        cx.apply_delta(address, delta)?;
         return Ok(Testimony::default());
     };
     let mut is_witness = quorum_of(read).is_some_and(|quorum| is_witness(cx, address, quorum));
     let checked = match &promise {
         Promise::IsSeen => {
-            let applied = cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
-            let after = applied.has_touches.then(|| stored(cx, address)).transpose()?;
+            let applied = cx.apply_delta(address, delta)?;
+            let after = applied.has_touches.then(|| cx.read_to_write(address)).transpose()?;
             let missed = after.map(Box::new);
             return Ok(Testimony { is_witness, missed });
         }
         Promise::ReplacesEarlier => &[][..],
         Promise::OnlyWinner(checked) | Promise::Touches(checked) => checked,
     };
-    let before = (!checked.is_empty()).then(|| stored(cx, address)).transpose()?;
+    let before = (!checked.is_empty()).then(|| cx.read_to_write(address)).transpose()?;
     // A delete leaves no version. Only the absence of what it has replaced shows it.
     let mut was_replaced = before.as_ref().is_some_and(|before| has_replaced(before, checked));
     if before
@@ -123,12 +123,12 @@ pub(super) fn store_and_testify(
     let is_touch = matches!(promise, Promise::Touches(_));
     let revives = |before: &&Object| is_touch && is_witness && is_revived_in(before, &delta, checked);
     let revived = before.as_ref().filter(revives).map(|_| delta.dots.clone());
-    let applied = cx.store.apply_delta(cx.cluster, cx.outbox, address, delta)?;
+    let applied = cx.apply_delta(address, delta)?;
     if let Some(revived) = revived {
         withdraw(cx, address, &revived)?;
     }
     let missed = if was_replaced || had_others || applied.has_others {
-        Some(Box::new(before.map_or_else(|| stored(cx, address), Ok)?))
+        Some(Box::new(before.map_or_else(|| cx.read_to_write(address), Ok)?))
     } else {
         None
     };
@@ -137,15 +137,15 @@ pub(super) fn store_and_testify(
 
 /// Deletes a touch at once. Otherwise the next touch would find it, and conclude that the value was never deleted.
 fn withdraw(cx: &mut Context<'_>, address: &Address, touch: &CausalContext) -> Result<(), Failure> {
-    let (cluster, known) = (cx.cluster, stored(cx, address)?);
+    let (cluster, known) = (cx.cluster, cx.read_to_write(address)?);
     let dot = cx.store.replica.next_dot(address.partition, cluster.actor());
-    let delta = Delta {
-        at: cx.store.wire(cluster, address),
-        dots: [dot].into_iter().collect(),
-        object: known.write(dot, None, Some(touch), ConflictPolicy::Siblings),
-        kind: DeltaKind::Write,
-    };
-    cx.store.apply_delta(cluster, cx.outbox, address, delta.clone())?;
+    let delta = cx.store.delta(
+        cluster,
+        address,
+        [dot].into_iter().collect(),
+        known.write(dot, None, Some(touch), ConflictPolicy::Siblings),
+    );
+    cx.apply_delta(address, delta.clone())?;
     let owners = all_owners(cluster, cx.store, address).live_owners().collect();
     send_unasked(cluster, cx.outbox, owners, &Arc::new(delta));
     Ok(())
@@ -174,17 +174,6 @@ fn has_replaced(object: &Object, versions: &[Dot]) -> bool {
 }
 
 fn is_witness(cx: &Context<'_>, address: &Address, (r, counted): (u8, Counted)) -> bool {
-    !cx.store.replica.is_recovering(address.partition)
-        && cx
-            .store
-            .confirmation
-            .counts_in_read(cx.cluster, address.partition, r, counted)
-}
-
-fn stored(cx: &mut Context<'_>, address: &Address) -> Result<Object, Failure> {
-    let stored = cx.store.read_to_write(address);
-    stored.map_err(|error| {
-        cx.store
-            .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)
-    })
+    let (store, partition) = (&*cx.store, address.partition);
+    !store.replica.is_recovering(partition) && store.confirmation.counts_in_read(cx.cluster, partition, r, counted)
 }

@@ -10,7 +10,7 @@ use annulus_coordinator::{
     Answer, Durability, Failure, Mode, NewValue, Outcome, Spread, Tally, Verdict, WriteRound, WriteStep, Written,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES, Promise, Testimony, WriteIdentity};
+use annulus_protocol::{Delta, MAX_SIBLINGS_BYTES, Promise, Testimony, WriteIdentity};
 use annulus_ring::{Address, Layout, NodeId};
 use annulus_sorting::Order as _;
 
@@ -198,12 +198,10 @@ impl Requests {
         let id = self.begin_task(cx.outbox, requester, "write");
         if who.is_owner() {
             store_own(cx, &write)?;
+            let durable = &mut cx.store.durable;
             match options.durability {
-                Durability::Disk => cx
-                    .store
-                    .durable
-                    .await_own_sync(cx.cluster, cx.outbox, id, Completion::Write),
-                Durability::Memory => cx.store.durable.note_unawaited(),
+                Durability::Disk => durable.await_own_sync(cx.cluster, cx.outbox, id, Completion::Write),
+                Durability::Memory => durable.note_unawaited(),
             }
         }
         let placement = write.address.partition.placement;
@@ -340,14 +338,9 @@ pub(super) fn plan_write(
 /// What this node knows of a key: an owner reads its object, a fallback its hints.
 pub(super) fn known_of_key(cx: &mut Context<'_>, address: &Address, plan: &WritePlan) -> Result<Object, Failure> {
     if plan.who.is_owner() {
-        let stored = cx.store.read_to_write(address);
-        stored.map_err(|error| {
-            cx.store
-                .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)
-        })
+        cx.read_to_write(address)
     } else {
-        let hinted = cx.store.replica.hinted(address);
-        hinted.map_err(|error| cx.store.on_damaged_hint(cx.cluster, cx.outbox, &error))
+        cx.read_hints(address)
     }
 }
 
@@ -372,9 +365,7 @@ fn prepare(
         _ if write.deletes_counter() => delete_counter(cluster, store, &mut write, plan, known)?,
         _ => {
             // The write must also be later than the versions that `known_and_seen` removes below.
-            store
-                .stamps
-                .observe_versions(cluster, known.versions().iter().map(|(_, version)| version));
+            store.stamps.observe_object(cluster, &known);
             let asked = Replaces {
                 context: write.context.take(),
                 policy: write.options.policy,
@@ -459,16 +450,7 @@ fn new_delta(
         seen.extend(known.versions().iter().filter_map(|(_, version)| version.touched()));
     }
     seen.union(&dots);
-    let at = store.wire(cluster, address);
-    Ok((
-        Delta {
-            at,
-            dots,
-            object,
-            kind: DeltaKind::Write,
-        },
-        seen,
-    ))
+    Ok((store.delta(cluster, address, dots, object), seen))
 }
 
 /// Like [`new_delta`]. Each coordinator that begins the delete gives its deductions dots of its own.
@@ -479,9 +461,7 @@ fn delete_counter(
     plan: &WritePlan,
     known: Object,
 ) -> Result<(Delta, CausalContext), Failure> {
-    store
-        .stamps
-        .observe_versions(cluster, known.versions().iter().map(|(_, version)| version));
+    store.stamps.observe_object(cluster, &known);
     let mut seen = write.context.take().unwrap_or_else(|| known.context().clone());
     let (modified, _) = stamp_write(cluster, store, None);
     let coordinator = as_coordinator(cluster, store, &write.address, plan, modified, None);
@@ -495,13 +475,8 @@ fn delete_counter(
         dots.insert(forwarded.identity.dot);
     }
     seen.union(&dots);
-    let delta = Delta {
-        at: store.wire(cluster, &write.address),
-        object: known.join(object).fill(&dots),
-        dots,
-        kind: DeltaKind::Write,
-    };
-    Ok((delta, seen))
+    let object = known.join(object).fill(&dots);
+    Ok((store.delta(cluster, &write.address, dots, object), seen))
 }
 
 /// The timestamp of a new write, and the time at which it expires.
@@ -532,13 +507,7 @@ fn delta_of_earlier_attempt(
     seen.insert(identity.dot);
     let mut dots = identity.unused.clone();
     dots.insert(identity.dot);
-    let delta = Delta {
-        at: store.wire(cluster, address),
-        dots,
-        object: known,
-        kind: DeltaKind::Write,
-    };
-    (delta, seen)
+    (store.delta(cluster, address, dots, known), seen)
 }
 
 /// Advances the clock past the timestamp of a forwarded write. Fails if the timestamp is too far ahead.
@@ -554,14 +523,9 @@ fn store_own(cx: &mut Context<'_>, write: &PreparedWrite) -> Result<(), Failure>
     let cluster = cx.cluster;
     let (address, Delta { object, dots, .. }) = (&write.address, &*write.delta);
     if cluster.is_epoch_confirmed() {
-        return cx
-            .store
-            .apply_delta(cluster, cx.outbox, address, Delta::clone(&write.delta))
-            .map(drop);
+        return cx.apply_delta(address, Delta::clone(&write.delta)).map(drop);
     }
-    let kept = cx
-        .store
-        .store_hint(cluster, cx.outbox, cluster.me(), address, dots, object.clone());
+    let kept = cx.store_hint(cluster.me(), address, dots, object.clone());
     kept.map_err(|error| Failure::StorageUnavailable {
         detail: format!("{error}; this node keeps writes as hints until other members have confirmed its ring"),
     })

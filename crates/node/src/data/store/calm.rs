@@ -27,7 +27,7 @@ impl Calm {
 impl Store {
     /// Called each second.
     pub(crate) fn track_writes_in_flight(&mut self, cluster: &Cluster) {
-        if !self.replica.hint_summary().is_empty()
+        if !self.replica.hints().is_empty()
             || cluster.is_ring_changing()
             || cluster.members_if_all_reachable().is_none()
         {

@@ -294,48 +294,6 @@ impl Confirmation {
         let caught = state.caught.iter().filter(|owner| list.is_owner(**owner)).count();
         state.counts || caught >= usize::from(owners) || planted(Mutant::SilenceConfirms)
     }
-
-    /// Whether this node may coordinate writes to a partition. It must have caught up with another owner to know what a write
-    /// replaces. Exception: it coordinates sloppy writes if no other owner can be reached, or as long as its epoch is unconfirmed. An owner in
-    /// another region is enough for them if none in this region can be reached.
-    pub(crate) fn may_coordinate(
-        &self,
-        cluster: &Cluster,
-        replica: &Replica,
-        partition: PartitionId,
-        mode: Mode,
-    ) -> bool {
-        let knows_enough = || self.has_caught_up_with(cluster, partition, 1, Counted::Region);
-        let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| cluster.is_reachable(*owner));
-        let neighbours = || {
-            let mut near = cluster.near_owners(partition);
-            near.retain(|owner| cluster.region_of(*owner) == cluster.region_of(cluster.me()));
-            near
-        };
-        let is_alone = || {
-            !cluster.is_epoch_confirmed()
-                || reaches_none(cluster.other_owners(partition))
-                || (self.has_caught_up_with(cluster, partition, 1, Counted::All) && reaches_none(neighbours()))
-        };
-        !replica.is_recovering(partition) && (knows_enough() || (mode == Mode::Sloppy && is_alone()))
-    }
-
-    /// The number of its partitions that this node does not serve yet, because it has restarted or the ring has changed. It refuses even sloppy
-    /// writes for them, or it reaches all their owners and does not count in reads yet.
-    pub(super) fn count_not_serving(&self, cluster: &Cluster, replica: &Replica) -> usize {
-        let does_not_count_yet = |partition: PartitionId| {
-            let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
-            !partition.placement.is_strong()
-                && !cluster.is_regional(partition.placement)
-                && !self.counts_in_read(cluster, partition, r, Counted::All)
-                && reaches_all_owners(cluster, partition)
-        };
-        let refuses = |partition| {
-            cluster.owns(partition)
-                && (!self.may_coordinate(cluster, replica, partition, Mode::Sloppy) || does_not_count_yet(partition))
-        };
-        self.unconfirmed.keys().filter(|&&partition| refuses(partition)).count()
-    }
 }
 
 impl Store {
@@ -353,6 +311,43 @@ impl Store {
             && cluster.owns(partition)
             && !self.replica.is_recovering(partition)
             && (self.confirmation.is_confirmed(partition) || planted(Mutant::ClosedWithoutRegion))
+    }
+
+    /// Whether this node may coordinate writes to a partition. It must have caught up with another owner to know what a write
+    /// replaces. Exception: it coordinates sloppy writes if no other owner can be reached, or as long as its epoch is unconfirmed. An owner in
+    /// another region is enough for them if none in this region can be reached.
+    pub(crate) fn may_coordinate(&self, cluster: &Cluster, partition: PartitionId, mode: Mode) -> bool {
+        let has_one = |counted| self.confirmation.has_caught_up_with(cluster, partition, 1, counted);
+        let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| cluster.is_reachable(*owner));
+        let neighbours = || {
+            let mut near = cluster.near_owners(partition);
+            near.retain(|owner| cluster.region_of(*owner) == cluster.region_of(cluster.me()));
+            near
+        };
+        let is_alone = || {
+            !cluster.is_epoch_confirmed()
+                || reaches_none(cluster.other_owners(partition))
+                || (has_one(Counted::All) && reaches_none(neighbours()))
+        };
+        !self.replica.is_recovering(partition) && (has_one(Counted::Region) || (mode == Mode::Sloppy && is_alone()))
+    }
+
+    /// The number of its partitions that this node does not serve yet, because it has restarted or the ring has changed. It refuses even sloppy
+    /// writes for them, or it reaches all their owners and does not count in reads yet.
+    pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
+        let does_not_count_yet = |partition: PartitionId| {
+            let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
+            !partition.placement.is_strong()
+                && !cluster.is_regional(partition.placement)
+                && !self.confirmation.counts_in_read(cluster, partition, r, Counted::All)
+                && reaches_all_owners(cluster, partition)
+        };
+        let refuses = |partition| {
+            cluster.owns(partition)
+                && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || does_not_count_yet(partition))
+        };
+        let unconfirmed = self.confirmation.unconfirmed.keys();
+        unconfirmed.filter(|&&partition| refuses(partition)).count()
     }
 }
 

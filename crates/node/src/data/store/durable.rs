@@ -2,24 +2,34 @@
 
 mod batches;
 
-use std::time::Duration;
-
 use annulus_causality::Instant;
+use annulus_coordinator::EventKind;
 
+use self::batches::STUCK;
 pub(crate) use self::batches::{Completion, Durable};
+use crate::cluster::Cluster;
 use crate::data::store::Store;
+use crate::outbox::Outbox;
+use crate::requester::TaskId;
 
-/// A disk is stuck if a sync takes longer than this, or if its fetches stall for so long.
-const STUCK: Duration = Duration::from_secs(2);
+impl Durable {
+    /// Lets a task wait until what is staged is on this node's disk.
+    pub(crate) fn await_own_sync(
+        &mut self,
+        cluster: &Cluster,
+        outbox: &mut Outbox,
+        id: TaskId,
+        then: fn(TaskId) -> Completion,
+    ) {
+        outbox.record(EventKind::Sent, "sync", id, cluster.me().0);
+        self.after_sync(then(id));
+    }
+}
 
 impl Store {
     /// Whether the disk hangs.
     pub(crate) fn is_disk_stuck(&self, now: Instant) -> bool {
-        let mut waits = self
-            .durable
-            .syncing_since()
-            .into_iter()
-            .chain(self.fetches.stalled_since());
-        waits.any(|since| since + STUCK < now)
+        let waits = [self.durable.syncing_since(), self.fetches.stalled_since()];
+        waits.into_iter().flatten().any(|since| since + STUCK < now)
     }
 }

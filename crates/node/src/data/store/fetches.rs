@@ -178,7 +178,7 @@ impl Readahead {
         }
         let last = self.last.map(|(stage, _)| stage);
         for stage in [Stage::Names, Stage::Objects] {
-            if Some(stage) <= last || !store.replica.reads_wait() {
+            if Some(stage) <= last || !store.replica.engine().reads_wait() {
                 continue;
             }
             let fetches = needed(store, stage);

@@ -36,7 +36,7 @@ impl Store {
     /// Continues the check, and returns whether it has passed.
     pub(crate) fn advance_file_check(&mut self, cluster: &Cluster, outbox: &mut Outbox) -> bool {
         let begin = || FileCheckState::Checking {
-            check: self.replica.check_files(),
+            check: self.replica.engine().check_files(),
             since: cluster.now(),
         };
         let files = match std::mem::take(&mut self.unchecked_copies.files) {
@@ -45,39 +45,10 @@ impl Store {
             files => files,
         };
         self.unchecked_copies.files = match files {
-            FileCheckState::Checking { check, since } => self.poll_files(cluster, outbox, check, since),
+            FileCheckState::Checking { check, since } => poll_files(self, cluster, outbox, check, since),
             files => files,
         };
         self.unchecked_copies.files.is_whole()
-    }
-
-    fn poll_files(
-        &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
-        mut check: FileCheck,
-        since: Instant,
-    ) -> FileCheckState {
-        let took = cluster.now().saturating_duration_since(since);
-        let why = match check.poll() {
-            Finding::Pending => return FileCheckState::Checking { check, since },
-            Finding::Whole => return FileCheckState::Whole,
-            // The restart has read the files.
-            Finding::NoRoom(_) if self.opened_in == cluster.epoch() => return FileCheckState::Whole,
-            Finding::NoRoom(shortage) => format!("it has no room to check its files: {shortage}"),
-            Finding::Failed(error) => {
-                self.replica.request_batch();
-                error.to_string()
-            }
-        };
-        let warning = format!(
-            "the change of the ring waits, because this node would keep the only copy of some writes, and {why}; the other owners keep \
-             their copies; see \"Damaged files hold up a change\" in docs/runbook.md"
-        );
-        outbox.warn_once("files", warning.clone());
-        self.unchecked_copies.warning = Some(warning);
-        let retry_at = cluster.now() + RETRY_AFTER.max(took * REST);
-        FileCheckState::Failed { retry_at }
     }
 
     /// Why the last check has failed, unless a later one has passed.
@@ -85,6 +56,35 @@ impl Store {
         let copies = &self.unchecked_copies;
         copies.warning.clone().filter(|_| !copies.files.is_whole())
     }
+}
+
+fn poll_files(
+    store: &mut Store,
+    cluster: &Cluster,
+    outbox: &mut Outbox,
+    mut check: FileCheck,
+    since: Instant,
+) -> FileCheckState {
+    let took = cluster.now().saturating_duration_since(since);
+    let why = match check.poll() {
+        Finding::Pending => return FileCheckState::Checking { check, since },
+        Finding::Whole => return FileCheckState::Whole,
+        // The restart has read the files.
+        Finding::NoRoom(_) if store.opened_in == cluster.epoch() => return FileCheckState::Whole,
+        Finding::NoRoom(shortage) => format!("it has no room to check its files: {shortage}"),
+        Finding::Failed(error) => {
+            store.replica.request_batch();
+            error.to_string()
+        }
+    };
+    let warning = format!(
+        "the change of the ring waits, because this node would keep the only copy of some writes, and {why}; the other owners keep \
+         their copies; see \"Damaged files hold up a change\" in docs/runbook.md"
+    );
+    outbox.warn_once("files", warning.clone());
+    store.unchecked_copies.warning = Some(warning);
+    let retry_at = cluster.now() + RETRY_AFTER.max(took * REST);
+    FileCheckState::Failed { retry_at }
 }
 
 impl FileCheckState {

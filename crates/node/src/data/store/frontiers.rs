@@ -13,7 +13,7 @@ use annulus_storage::{Frontier, Writes};
 
 use super::Store;
 use crate::cluster::Cluster;
-use crate::outbox::Outbox;
+use crate::data::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct Frontiers {
@@ -115,20 +115,24 @@ impl Store {
         })
     }
 
-    /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
-    pub(crate) fn apply_writes(&mut self, cluster: &Cluster, outbox: &mut Outbox, group: Group, writes: Writes) {
-        if writes.writes.is_empty() && writes.after.has_closed_reigns(group) && self.copy_of(group).is_complete() {
-            let closed = writes.after.closable_reigns(group);
-            self.replica.close(self.partition_of(group), &closed);
-        }
-        self.frontiers.set(group, writes.after.clone());
-        if let Err(error) = self.replica.apply_writes(group, writes) {
-            self.on_damaged_record(cluster, outbox, self.partition_of(group), &error);
-        }
-    }
-
     /// Whether this node has caught up with all other owners of a group since it started or lost data. What it lacks then, nobody has applied.
     pub(crate) fn has_caught_up_in(&self, cluster: &Cluster, group: Group) -> bool {
         cluster.is_epoch_confirmed() && self.confirmation.is_confirmed(self.partition_of(group))
+    }
+}
+
+impl Context<'_> {
+    /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
+    pub(crate) fn apply_writes(&mut self, group: Group, writes: Writes) {
+        let partition = self.store.partition_of(group);
+        if writes.writes.is_empty() && writes.after.has_closed_reigns(group) && self.store.copy_of(group).is_complete()
+        {
+            let closed = writes.after.closable_reigns(group);
+            self.store.replica.close(partition, &closed);
+        }
+        self.store.frontiers.set(group, writes.after.clone());
+        if let Err(error) = self.store.replica.apply_writes(group, writes) {
+            self.on_damaged_record(partition, &error);
+        }
     }
 }

@@ -51,6 +51,7 @@ impl Store {
         let places = needed.filter_map(|record| place_of(&self.witness, cluster, record.consumer.as_ref()?));
         let first = places.map(|place| place.batch).min();
         self.replica
+            .log_mut()
             .retain_history(first, cluster.settings().consumer_history_bytes);
     }
 
@@ -60,10 +61,10 @@ impl Store {
         cluster: &Cluster,
         after: Option<LogEnd>,
     ) -> (LogEnd, Option<Vec<Bucket>>) {
-        self.replica.watch_buckets();
-        let (incarnation, batch) = (cluster.incarnation(), self.replica.last_batch());
+        self.replica.log_mut().watch_buckets();
+        let (incarnation, batch) = (cluster.incarnation(), self.replica.log().last_batch());
         let after = after.filter(|after| after.incarnation == incarnation);
-        let changed = after.and_then(|after| self.replica.buckets_changed_after(after.batch));
+        let changed = after.and_then(|after| self.replica.log().buckets_changed_after(after.batch));
         (LogEnd { incarnation, batch }, changed)
     }
 
@@ -72,7 +73,7 @@ impl Store {
     pub(crate) fn unread_by_part(&self, cluster: &Cluster, catalog: &Catalog, bucket: &Bucket) -> bool {
         let has_read = |consumer| {
             let batch = batch_read_by(&self.witness, cluster, consumer);
-            let changed = batch.and_then(|batch| self.replica.buckets_changed_after(batch.saturating_sub(1)));
+            let changed = batch.and_then(|batch| self.replica.log().buckets_changed_after(batch.saturating_sub(1)));
             changed.is_some_and(|changed| !changed.contains(bucket))
         };
         catalog.seal_of(bucket).is_some()

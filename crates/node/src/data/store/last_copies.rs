@@ -9,6 +9,7 @@ use annulus_causality::CausalContext;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId, Topology};
 use annulus_sorting::Gather as _;
+use annulus_storage::scrub;
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
@@ -57,7 +58,7 @@ impl Store {
         let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
         self.unchecked_copies.clocks = clocks.filter(|(_, clock)| !clock.is_empty()).gather();
         if !self.unchecked_copies.clocks.is_empty() {
-            self.replica.restart_sub_range();
+            scrub::restart_sub_range(&mut self.replica);
         }
     }
 

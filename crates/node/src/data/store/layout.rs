@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Dividing, NodeId, PartitionId, Placement, Stage, Topology};
-use annulus_storage::LayoutError;
+use annulus_storage::{LayoutError, discard, sampling, splitting};
 
 use crate::cluster::Cluster;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
+use crate::stored::Replica;
 
 /// How much a node reads to estimate the size of buckets. Its requests wait meanwhile.
 const SAMPLE_BYTES: usize = 256 << 10;
@@ -19,7 +20,7 @@ impl Store {
         let layout = topology.ring().layout();
         self.replica.set_layout(layout)?;
         self.replica.set_dividing(dividing_of(topology));
-        self.replica.expect_layout(topology.final_ring().layout());
+        splitting::expect(&mut self.replica, topology.final_ring().layout());
         self.confirmation.divide(layout);
         self.recovery.divide(layout);
         Ok(())
@@ -34,7 +35,7 @@ impl Store {
     ) -> Option<u64> {
         let partitions = self.replica.layout().partitions().ids(placement);
         let whole = partitions.filter(|partition| cluster.owns(*partition) && !self.replica.is_recovering(*partition));
-        self.replica.bytes_in_partition(whole, buckets, SAMPLE_BYTES).ok()?
+        sampling::bytes_in_partition(&self.replica, whole, buckets, SAMPLE_BYTES).ok()?
     }
 
     /// Begins to copy the partitions that this node did not store in the topology that it knew before, whatever is on its disk.
@@ -99,7 +100,7 @@ impl Store {
             } else if writes_begin && !cluster.owns(partition) && !planted(Mutant::GainedTrusted) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
                 self.confirmation.unconfirm(cluster, partition);
-            } else if has_new_sources && self.is_intact_owner(cluster, partition) {
+            } else if has_new_sources && is_intact_owner(&self.replica, cluster, partition) {
                 self.confirmation.take_back(cluster, partition);
             } else if has_new_sources {
                 self.confirmation.unconfirm(cluster, partition);
@@ -115,26 +116,11 @@ impl Store {
         }
     }
 
-    /// Whether this node owns a partition in which no quorum can have consisted of lost owners alone. Reads then need nothing from other rings.
-    fn is_intact_owner(&self, cluster: &Cluster, partition: PartitionId) -> bool {
-        let Some(topology) = cluster.topology() else {
-            return false;
-        };
-        let owners = topology.preference_list(partition).owners;
-        let lost = owners.iter().filter(|owner| topology.is_lost(**owner)).count();
-        let most = if cluster.is_regional(partition.placement) {
-            0
-        } else {
-            owners.len().saturating_sub(1) / 2
-        };
-        owners.contains(&cluster.me()) && lost <= most && !self.replica.is_recovering(partition)
-    }
-
     /// A node that returns with old data may have writes that a group has given up when it was founded again. They must not come back.
     fn drop_given_up_writes(&mut self, topology: &Topology, outbox: &mut Outbox, partition: PartitionId) {
         let mut groups = topology.groups().iter().filter(|(_, founding)| founding.is_repeated);
         let has_given_up = groups.any(|(group, _)| group.partition(topology.ring().partitions()) == partition);
-        if has_given_up && let Err(error) = self.replica.erase(partition) {
+        if has_given_up && let Err(error) = discard::erase(&mut self.replica, partition) {
             self.on_unreadable(outbox, "erase", &error);
         }
     }
@@ -153,11 +139,9 @@ impl Store {
             cluster.holds(partition) && is_open && !self.confirmation.has_caught_up_without_absent(cluster, partition)
         };
         let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.frontiers.unmoved(cluster);
-        unfinished += self.replica.unprepared_partitions() as u64;
-        unfinished += self
-            .stragglers
-            .unfinished(cluster, topology, &self.replica, &self.heard)
-            + self.unchecked_copies.count();
+        unfinished += splitting::unprepared(&self.replica) as u64;
+        unfinished += self.stragglers.left(cluster, topology, &self.replica, &self.heard);
+        unfinished += self.unchecked_copies.count();
         // The hints for a lost node go to the new owners. Before the stage `ReadingNew`, there may be none to take them.
         let has_taker = |owner| {
             !topology.is_lost(owner)
@@ -166,7 +150,7 @@ impl Store {
                     .is_some_and(|change| change.stage == Stage::ReadingNew)
         };
         let hints = || {
-            let waiting = self.replica.hint_summary().into_iter();
+            let waiting = self.replica.hints().summary().into_iter();
             let waiting = waiting.filter(|(owner, _)| has_taker(*owner));
             waiting.map(|(_, waiting)| waiting.hints).sum::<u64>()
         };
@@ -181,6 +165,21 @@ impl Store {
         }
         unfinished
     }
+}
+
+/// Whether this node owns a partition in which no quorum can have consisted of lost owners alone. Reads then need nothing from other rings.
+fn is_intact_owner(replica: &Replica, cluster: &Cluster, partition: PartitionId) -> bool {
+    let Some(topology) = cluster.topology() else {
+        return false;
+    };
+    let owners = topology.preference_list(partition).owners;
+    let lost = owners.iter().filter(|owner| topology.is_lost(**owner)).count();
+    let most = if cluster.is_regional(partition.placement) {
+        0
+    } else {
+        owners.len().saturating_sub(1) / 2
+    };
+    owners.contains(&cluster.me()) && lost <= most && !replica.is_recovering(partition)
 }
 
 /// Whether the ring has gone on without a node's data: it was declared lost, or has missed its own removal. That data could bring back what was

@@ -152,7 +152,7 @@ impl LossWriter<'_> {
     pub(crate) fn note(&mut self, loss: Loss) {
         if self.known.pending < Some(loss) && !planted(Mutant::LossNotAnnounced) {
             self.known.pending = Some(loss);
-            self.replica.clear_shelf();
+            self.replica.shelf_mut().clear();
             self.store();
         }
     }
@@ -185,14 +185,10 @@ impl LossWriter<'_> {
         self.forget_outside_ring(cluster);
         let Some(loss) = self.known.pending.take() else { return };
         // Deletes tell losses apart by their milliseconds.
-        let number = self
-            .stamps
-            .version_after(cluster, last_version_at(wall_ms_of(self.known.of_cluster.last)));
         let mut losses = self.known.of_cluster;
-        debug_assert!(
-            wall_ms_of(number) > wall_ms_of(losses.last),
-            "each loss has a millisecond of its own"
-        );
+        let last_ms = wall_ms_of(losses.last);
+        let number = self.stamps.version_after(cluster, last_version_at(last_ms));
+        debug_assert!(wall_ms_of(number) > last_ms, "each loss has its own millisecond");
         losses.last = number;
         if loss == Loss::Certain {
             losses.certain = number;
@@ -201,13 +197,9 @@ impl LossWriter<'_> {
     }
 
     fn set(&mut self, losses: Losses) {
-        let before = self.known.of_cluster;
-        debug_assert!(
-            losses.last >= before.last && losses.hidden >= before.hidden,
-            "a loss is never forgotten"
-        );
+        debug_assert!(losses.last >= self.known.of_cluster.last, "no loss is forgotten");
         // The owners may have lost a write, and kept the value before it. A shelved clock would delete that value.
-        self.replica.clear_shelf();
+        self.replica.shelf_mut().clear();
         self.known.of_cluster = losses;
         self.store();
     }

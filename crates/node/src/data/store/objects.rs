@@ -8,8 +8,10 @@ use annulus_ring::{Address, NodeId, Topology};
 use annulus_storage::{Applied, ApplyError, EngineError, HintError};
 
 use crate::cluster::Cluster;
+use crate::data::Context;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
+use crate::stored::Replica;
 
 impl Store {
     /// `None` if this node does not know the present ring. Also for a strong key: no write, hint or repair of a peer may reach it, only the log of its group.
@@ -33,6 +35,12 @@ impl Store {
         }
     }
 
+    /// The delta of a write, as it is sent to peers.
+    pub(crate) fn delta(&self, cluster: &Cluster, address: &Address, dots: CausalContext, object: Object) -> Delta {
+        let (at, kind) = (self.wire(cluster, address), DeltaKind::Write);
+        Delta { at, dots, object, kind }
+    }
+
     /// See [`WireKey::divisions`].
     pub(crate) fn divisions(&self, cluster: &Cluster) -> u8 {
         // Once all nodes have divided their partitions, some may already count alone, and this node may pass on their writes.
@@ -53,11 +61,6 @@ impl Store {
         self.with_own_hints(address, self.replica.read(address)?)
     }
 
-    /// See [`Replica::read_to_write`](annulus_storage::Replica::read_to_write).
-    pub(crate) fn read_to_write(&self, address: &Address) -> Result<Object, EngineError> {
-        self.with_own_hints(address, self.replica.read_to_write(address)?)
-    }
-
     /// See [`Replica::read_to_compare`](annulus_storage::Replica::read_to_compare).
     pub(crate) fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
         let object = self.replica.read_to_compare(address)?;
@@ -72,89 +75,79 @@ impl Store {
     #[inline]
     fn with_own_hints(&self, address: &Address, object: Object) -> Result<Object, EngineError> {
         if self.has_own_hints {
-            Ok(object.join(self.replica.hinted(address)?))
+            Ok(object.join(self.replica.hints().joined(address)?))
         } else {
             Ok(object)
         }
+    }
+}
+
+impl Context<'_> {
+    /// [`Store::read_stored`] for a key that is written next. If the record is damaged, the partition starts to recover.
+    pub(crate) fn read_to_write(&mut self, address: &Address) -> Result<Object, Failure> {
+        let stored = self.store.replica.read_to_write(address);
+        let stored = stored.and_then(|object| self.store.with_own_hints(address, object));
+        stored.map_err(|error| self.on_damaged_record(address.partition, &error))
     }
 
     /// Joins a delta into this replica. If the record is damaged, the partition starts to recover.
     ///
     /// Fails if this node no longer stores the partition. Its former data may not be deleted yet, and must not be mixed with new data. Also
     /// fails while its epoch is unconfirmed.
-    pub(crate) fn apply(
-        &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-    ) -> Result<(), Failure> {
-        check_may_apply(cluster, address)?;
-        let applied = self.replica.apply(address, delta, dots);
-        self.check_applied(cluster, outbox, address, applied).map(drop)
+    pub(crate) fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<(), Failure> {
+        check_may_apply(self.cluster, address)?;
+        let applied = self.store.replica.apply(address, delta, dots);
+        self.check_applied(address, applied).map(drop)
     }
 
-    /// [`Store::apply`] for a delta that comes straight from its coordinator.
-    pub(crate) fn apply_delta(
-        &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
-        address: &Address,
-        delta: Delta,
-    ) -> Result<Applied, Failure> {
-        check_may_apply(cluster, address)?;
+    /// [`Context::apply`] for a delta that comes straight from its coordinator.
+    pub(crate) fn apply_delta(&mut self, address: &Address, delta: Delta) -> Result<Applied, Failure> {
+        check_may_apply(self.cluster, address)?;
         let applied = match delta.kind {
-            DeltaKind::Write => self.replica.apply_write(address, delta.object, &delta.dots),
-            DeltaKind::Merge => self.replica.apply_merge(address, delta.object, &delta.dots),
-            DeltaKind::Expiry => self.replica.apply_expiry(address, delta.object, &delta.dots),
+            DeltaKind::Write => self.store.replica.apply_write(address, delta.object, &delta.dots),
+            DeltaKind::Merge => self.store.replica.apply_merge(address, delta.object, &delta.dots),
+            DeltaKind::Expiry => self.store.replica.apply_expiry(address, delta.object, &delta.dots),
         };
-        self.check_applied(cluster, outbox, address, applied)
+        self.check_applied(address, applied)
     }
 
-    fn check_applied(
-        &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
-        address: &Address,
-        applied: Result<Applied, ApplyError>,
-    ) -> Result<Applied, Failure> {
+    fn check_applied(&mut self, address: &Address, applied: Result<Applied, ApplyError>) -> Result<Applied, Failure> {
         match applied {
             Ok(applied) => Ok(applied),
             Err(error @ ApplyError::ImplausibleDot { .. }) => Err(Failure::Damaged {
                 detail: error.to_string(),
             }),
-            Err(error) => Err(self.on_damaged_record(cluster, outbox, address.partition, &error)),
+            Err(error) => Err(self.on_damaged_record(address.partition, &error)),
         }
     }
 
     pub(crate) fn store_hint(
         &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
         owner: NodeId,
         address: &Address,
         dots: &CausalContext,
         object: Object,
     ) -> Result<(), HintError> {
         debug_assert!(!address.partition.placement.is_strong(), "groups have no hints");
-        self.replica
-            .hint(owner, address, dots, object, hint_deadline(cluster))?;
-        self.has_own_hints |= owner == cluster.me();
-        outbox.counters.hints_stored += 1;
-        self.hint_timer.schedule(cluster.now());
+        self.store
+            .replica
+            .hints_mut()
+            .add(owner, address, dots, object, hint_deadline(self.cluster))?;
+        self.store.has_own_hints |= owner == self.cluster.me();
+        self.outbox.counters.hints_stored += 1;
+        self.store.hint_timer.schedule(self.cluster.now());
         Ok(())
     }
+}
 
-    pub(crate) fn storage_view(&self, cluster: &Cluster) -> api::Storage {
-        let stored = self.replica.stored_size();
-        api::Storage {
-            keys: stored.objects,
-            bytes: stored.bytes,
-            free_bytes: cluster.free_bytes(),
-            min_free_bytes: cluster.settings().min_free_bytes,
-            is_full: cluster.is_full(),
-        }
+pub(crate) fn storage_view(replica: &Replica, cluster: &Cluster) -> api::Storage {
+    let stored = replica.engine().stored();
+    api::Storage {
+        keys: stored.objects,
+        bytes: stored.bytes,
+        free_bytes: cluster.free_bytes(),
+        min_free_bytes: cluster.settings().min_free_bytes,
+        is_full: cluster.is_full(),
     }
 }
 

@@ -71,14 +71,21 @@ impl Store {
         if !cluster.is_full() {
             return Ok(());
         }
+        let disk = self.replica.disk();
         match stores {
             Stores::Values => unavailable(format!(
                 "{}; it stores new values again once there is more free space",
                 cluster.shortage()
             )),
             // The last of the space is for deletes. The engine knows whether there is enough for one.
-            Stores::Nothing => self.replica.room().or_else(|error| unavailable(error.to_string())),
+            Stores::Nothing => disk.room().or_else(|error| unavailable(error.to_string())),
         }
+    }
+
+    /// Whether background work may delete. A delete needs disk space before it frees any.
+    pub(crate) fn check_may_delete(&self, cluster: &Cluster) -> Result<(), Failure> {
+        self.readiness(cluster)?;
+        self.check_disk_space(cluster, Stores::Nothing)
     }
 
     /// Whether a load balancer should send requests to this node.
@@ -91,7 +98,7 @@ impl Store {
 
 /// Fails while this node does not serve some of its partitions yet, because it has restarted or the ring has changed.
 fn check_coordinates(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
-    match store.confirmation.count_not_serving(cluster, &store.replica) {
+    match store.count_not_serving(cluster) {
         0 => Ok(()),
         count => Err(Failure::NotReady {
             reason: format!(

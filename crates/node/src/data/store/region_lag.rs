@@ -129,7 +129,7 @@ impl Elsewhere {
                 return;
             }
             None => {
-                let logged = replica.logged(partition);
+                let logged = replica.log().index().dots(partition);
                 let known = clock.difference(&logged);
                 let lacking = clock.difference(&known);
                 heard.assume(self.owners[0], partition, known);
@@ -181,7 +181,7 @@ impl Backlog {
             known.bytes.saturating_add(older)
         };
         // The log may no longer name the oldest write.
-        let since_ms = replica.stored_since(partition, lacking).or(self.since_ms);
+        let since_ms = replica.log().stored_since(partition, lacking).or(self.since_ms);
         Backlog {
             volume: Volume { writes, bytes },
             since_ms: Some(since_ms.unwrap_or(cluster.wall_millis())),
@@ -234,6 +234,7 @@ impl RegionLags {
             self.of_peers.retain(|peer, _| topology.member(*peer).is_some());
         }
         let new = replica
+            .clocks()
             .partitions()
             .filter(|partition| !self.partitions.contains_key(partition));
         let new = new.filter(|partition| cluster.holds(*partition));
@@ -246,7 +247,7 @@ impl RegionLags {
         let mut partitions = std::mem::take(&mut self.partitions);
         let mut questions = BTreeMap::<NodeId, Vec<PartitionId>>::new();
         for (partition, shared) in &mut partitions {
-            let received = replica.received(*partition);
+            let received = replica.clocks().received(*partition);
             let new = since(shared.received, received);
             shared.received = received;
             for elsewhere in &mut shared.elsewhere {
@@ -462,7 +463,7 @@ fn since(before: Volume, now: Volume) -> Volume {
 }
 
 fn mean_object_bytes(replica: &Replica) -> u64 {
-    let stored = replica.stored_size();
+    let stored = replica.engine().stored();
     stored
         .bytes
         .checked_div(stored.objects.unwrap_or_default())

@@ -39,7 +39,7 @@ struct Gap {
 impl Gaps {
     /// This node has heard nothing `since` then. If that is unknown, its last write counts.
     pub(super) fn open_all(&mut self, cluster: &Cluster, replica: &mut Replica, since: Option<u64>) {
-        let last_write = replica.last_stamp().map(|stamp| stamp.millis);
+        let last_write = replica.log().last_stamp().map(|stamp| stamp.millis);
         let since = since.or(last_write).filter(|_| !planted(Mutant::RestartForgetsLag));
         let since_ms = since.unwrap_or(cluster.wall_millis());
         let members = cluster
@@ -105,58 +105,6 @@ impl Gaps {
         let oldest = self.open.values().map(|gap| gap.since_ms).min();
         records::put_gap_since(replica, oldest);
     }
-
-    /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if half of the
-    /// owners in each other region have answered.
-    pub(crate) fn behind(
-        &self,
-        cluster: &Cluster,
-        lags: &RegionLags,
-        partition: PartitionId,
-        quorum: &Quorum,
-    ) -> Option<Duration> {
-        let regions = cluster.regions_of(partition.placement)?;
-        let here = cluster.region_of(cluster.me());
-        let answers = |region: &str| {
-            quorum
-                .answerers()
-                .filter(|node| cluster.region_of(*node) == region)
-                .count()
-        };
-        regions
-            .iter()
-            .find(|(region, copies)| *region != here && 2 * answers(region) < usize::from(*copies))?;
-        self.behind_where(cluster, lags, |region, gap| has_gap(cluster, partition, region, gap))
-    }
-
-    /// The same for all keys that this node has of a placement.
-    pub(crate) fn behind_in(&self, cluster: &Cluster, lags: &RegionLags, placement: Placement) -> Option<Duration> {
-        let regions = cluster.regions_of(placement).filter(|_| !placement.is_strong())?;
-        let here = cluster.region_of(cluster.me());
-        regions.iter().find(|(region, _)| *region != here)?;
-        let partitions = cluster.topology()?.ring().partitions();
-        self.behind_where(cluster, lags, |region, gap| {
-            let mut all = partitions.ids(placement);
-            all.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))
-        })
-    }
-
-    fn behind_where(
-        &self,
-        cluster: &Cluster,
-        lags: &RegionLags,
-        matters: impl Fn(&str, &Gap) -> bool,
-    ) -> Option<Duration> {
-        let here = cluster.region_of(cluster.me());
-        let is_open = |(region, gap): &(&String, &Gap)| matters(region, gap);
-        let age = |(_, gap): (_, &Gap)| Duration::from_millis(cluster.wall_millis().saturating_sub(gap.since_ms));
-        let missed = self.open.iter().filter(is_open).map(age);
-        let (reported, _) = lags.lag_of(cluster, here);
-        missed
-            .chain([reported, self.since_updated(cluster)])
-            .max()
-            .filter(|behind| *behind >= MENTIONED)
-    }
 }
 
 impl Store {
@@ -186,6 +134,47 @@ impl Store {
         self.note_away_regions(cluster);
         self.gaps.close(cluster, &mut self.replica, &self.region_lags);
     }
+
+    /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if half of the
+    /// owners in each other region have answered.
+    pub(crate) fn behind(&self, cluster: &Cluster, partition: PartitionId, quorum: &Quorum) -> Option<Duration> {
+        let regions = cluster.regions_of(partition.placement)?;
+        let here = cluster.region_of(cluster.me());
+        let answers = |region: &str| {
+            quorum
+                .answerers()
+                .filter(|node| cluster.region_of(*node) == region)
+                .count()
+        };
+        regions
+            .iter()
+            .find(|(region, copies)| *region != here && 2 * answers(region) < usize::from(*copies))?;
+        behind_where(self, cluster, |region, gap| has_gap(cluster, partition, region, gap))
+    }
+
+    /// The same for all keys that this node has of a placement.
+    pub(crate) fn behind_in(&self, cluster: &Cluster, placement: Placement) -> Option<Duration> {
+        let regions = cluster.regions_of(placement).filter(|_| !placement.is_strong())?;
+        let here = cluster.region_of(cluster.me());
+        regions.iter().find(|(region, _)| *region != here)?;
+        let partitions = cluster.topology()?.ring().partitions();
+        behind_where(self, cluster, |region, gap| {
+            let mut all = partitions.ids(placement);
+            all.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))
+        })
+    }
+}
+
+fn behind_where(store: &Store, cluster: &Cluster, matters: impl Fn(&str, &Gap) -> bool) -> Option<Duration> {
+    let here = cluster.region_of(cluster.me());
+    let is_open = |(region, gap): &(&String, &Gap)| matters(region, gap);
+    let age = |(_, gap): (_, &Gap)| Duration::from_millis(cluster.wall_millis().saturating_sub(gap.since_ms));
+    let missed = store.gaps.open.iter().filter(is_open).map(age);
+    let (reported, _) = store.region_lags.lag_of(cluster, here);
+    missed
+        .chain([reported, store.gaps.since_updated(cluster)])
+        .max()
+        .filter(|behind| *behind >= MENTIONED)
 }
 
 /// This node must have caught up with all owners there that it reaches, and with at least half of them. These have every write that the region

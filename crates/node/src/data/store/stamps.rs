@@ -1,6 +1,6 @@
 //! The node's hybrid clock, which gives timestamps to writes, and versions to records.
 
-use annulus_causality::{HybridClock, SkewError, Timestamp, Version};
+use annulus_causality::{HybridClock, Object, SkewError, Timestamp};
 use annulus_metadata::Record;
 
 use crate::cluster::Cluster;
@@ -25,9 +25,9 @@ impl Stamps {
         self.0.now(cluster.wall_millis())
     }
 
-    /// Makes this node's next timestamp later than those of these versions. Ignores timestamps that are too far ahead.
-    pub(crate) fn observe_versions<'a>(&mut self, cluster: &Cluster, versions: impl IntoIterator<Item = &'a Version>) {
-        for version in versions {
+    /// [`Stamps::observe`] for all versions of an object. Ignores timestamps that are too far ahead.
+    pub(crate) fn observe_object(&mut self, cluster: &Cluster, object: &Object) {
+        for (_, version) in object.versions() {
             _ = self.observe(cluster, version.modified);
         }
     }

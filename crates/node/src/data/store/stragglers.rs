@@ -103,13 +103,7 @@ impl Stragglers {
     }
 
     /// The number of partitions in which an heir may lack the write of a straggler, plus one while more can come.
-    pub(super) fn unfinished(
-        &self,
-        cluster: &Cluster,
-        topology: &Topology,
-        replica: &Replica,
-        heard: &HeardClocks,
-    ) -> u64 {
+    pub(super) fn left(&self, cluster: &Cluster, topology: &Topology, replica: &Replica, heard: &HeardClocks) -> u64 {
         let Stragglers::Watched(watch) = self else {
             return 0;
         };

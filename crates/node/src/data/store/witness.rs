@@ -12,6 +12,7 @@
 
 mod reports;
 
+use annulus_coordinator::Place;
 use annulus_membership::Witnessed;
 use annulus_ring::{NodeId, Topology};
 
@@ -20,6 +21,36 @@ use crate::cluster::Cluster;
 use crate::cluster::records::put_given_up;
 use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
+
+impl Witness {
+    /// Whether the log of this data directory has ever reached this place. Reading the log shows whether the log still
+    /// has what follows.
+    pub(crate) fn knows_place(&self, cluster: &Cluster, place: Place) -> bool {
+        let ended = self.last_batches().get(&place.incarnation);
+        place.incarnation >= self.history_from
+            && (place.incarnation == cluster.incarnation()
+                || ended.is_some_and(|last| place.batch <= last.saturating_add(1)))
+    }
+
+    /// Whether a reader at this place has seen more of this node's log than its disk has.
+    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: Place) -> bool {
+        let seen = Witnessed {
+            incarnation: place.incarnation,
+            batch: place.batch.saturating_sub(1),
+            lost_at: 0,
+        };
+        // A place from before that belongs to another directory, or peers have told this one that it is outdated.
+        let first = self.last_batches().keys().next();
+        first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
+            && self.contradicts(cluster.incarnation(), seen)
+    }
+
+    /// Whether this node has served from a directory that a peer has shown to be an old copy, in an epoch that the `later` ring had left.
+    pub(crate) fn has_served_old_ring(&self, cluster: &Cluster, later: &Topology) -> bool {
+        let is_left = cluster.epoch() < later.known_by_all() && later.member(cluster.me()).is_some();
+        is_left && cluster.is_epoch_confirmed() && self.was_contradicted()
+    }
+}
 
 impl Store {
     /// A peer reported its last durable batch. The report is stored at once, so that this node still knows it after a crash.
@@ -52,16 +83,10 @@ impl Store {
     pub(crate) fn accept_if_later(&mut self, cluster: &Cluster, said: Witnessed) -> bool {
         let is_later = self.witness.contradicts(cluster.incarnation(), said);
         if is_later {
-            self.witness.accept(said, self.replica.last_batch() + 1);
+            self.witness.accept(said, self.replica.log().last_batch() + 1);
             records::put_last_batches(&mut self.replica, self.witness.last_batches());
         }
         is_later
-    }
-
-    /// Whether this node has served from an old copy of its directory, in an epoch that the `later` ring had left.
-    pub(crate) fn has_served_old_ring(&self, cluster: &Cluster, later: &Topology) -> bool {
-        let is_left = cluster.epoch() < later.known_by_all() && later.member(cluster.me()).is_some();
-        is_left && cluster.is_epoch_confirmed() && self.witness.was_contradicted()
     }
 
     /// What this node tells its peers about its disk. An incarnation that a crash could still lose is not named with a batch: the directory would then
@@ -78,9 +103,9 @@ impl Store {
     /// Notes where the present incarnation ends. The node serves again only once the next batch, which stores the new one, is durable.
     pub(crate) fn end_incarnation(&mut self, cluster: &Cluster) {
         self.witness
-            .end_incarnation(cluster.incarnation(), self.replica.last_batch());
+            .end_incarnation(cluster.incarnation(), self.replica.log().last_batch());
         records::put_last_batches(&mut self.replica, self.witness.last_batches());
         self.recovery.begin_incarnation();
-        self.durable.begin_incarnation(self.replica.last_batch() + 1);
+        self.durable.begin_incarnation(self.replica.log().last_batch() + 1);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::{Address, Group};
-use annulus_storage::{Expiring, KeyWrite, Writes};
+use annulus_storage::{Expiring, KeyWrite, Writes, expiry};
 
 use super::{Groups, judge};
 use crate::cluster::Cluster;
@@ -64,10 +64,7 @@ impl Groups {
             return;
         }
         let until = cluster.wall_millis().saturating_add(LOOK_AHEAD);
-        let mut found = cx
-            .store
-            .replica
-            .expiring_strong(self.sweep.last.as_ref(), until, MAX_LOOKS)
+        let mut found = expiry::strong_keys(&cx.store.replica, self.sweep.last.as_ref(), until, MAX_LOOKS)
             .unwrap_or_else(|error| {
                 cx.store.on_unreadable(cx.outbox, "expiry", &error);
                 Vec::new()
@@ -84,6 +81,7 @@ impl Groups {
                 let read = found.iter().filter(|expiring| is_read(expiring));
                 store
                     .replica
+                    .disk()
                     .fetch_keys(read.map(|expiring| expiring.address.clone()), 2 * VALUE_BYTES)
             }
         };

@@ -49,7 +49,7 @@ pub(super) fn put_state(store: &mut Store, group: Group, held: &Held) {
         recency: [held.generation, last.term, last.index],
         rest: rest.into(),
     };
-    store.replica.put_group(group, Some(&state));
+    store.replica.disk_mut().put_group(group, Some(&state));
 }
 
 pub(super) fn encode_frontier(frontier: Option<&Frontier>) -> bytes::Bytes {

@@ -56,7 +56,7 @@ impl Groups {
         let founded = cx.cluster.topology().into_iter().flat_map(|topology| topology.groups());
         self.generations = founded.map(|(group, founding)| (*group, founding.generation)).gather();
         if !self.generations.is_empty() {
-            for (group, stored) in cx.store.replica.groups()? {
+            for (group, stored) in cx.store.replica.disk().groups()? {
                 self.load(cx, group, &stored);
             }
         }
@@ -88,11 +88,11 @@ impl Groups {
             }
             self.touched.insert(group);
         } else {
-            cx.store.replica.put_group(group, None);
+            cx.store.replica.disk_mut().put_group(group, None);
         }
         sequences
             .skip(kept)
-            .for_each(|sequence| cx.store.replica.delete_entry(group, sequence));
+            .for_each(|sequence| cx.store.replica.disk_mut().delete_entry(group, sequence));
         if is_damaged {
             cx.outbox.counters.damaged += 1;
             let text = format!(
@@ -184,7 +184,7 @@ impl Groups {
             .filter(|_| founder.is_some() && founding.is_repeated);
         for data in unapplied.into_iter().flat_map(|held| held.replica.unapplied()) {
             if let Ok(writes) = Writes::from_bytes(data.clone()) {
-                cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
+                cx.apply_writes(group, writes);
             }
         }
         let before = cx.store.frontiers.get(group).cloned().unwrap_or_default();
@@ -218,8 +218,8 @@ impl Groups {
         if let Some(held) = self.held.remove(&group) {
             held.sequences
                 .iter()
-                .for_each(|(_, sequence)| store.replica.delete_entry(group, *sequence));
-            store.replica.put_group(group, None);
+                .for_each(|(_, sequence)| store.replica.disk_mut().delete_entry(group, *sequence));
+            store.replica.disk_mut().put_group(group, None);
             store.frontiers.remove(group);
         }
     }

@@ -72,7 +72,7 @@ fn has_values(envelope: &Envelope) -> bool {
 fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
     let (replica, now) = (&cx.store.replica, cx.cluster.now());
     if let Step::Append { entries, .. } = &envelope.step
-        && replica.reads_wait()
+        && replica.engine().reads_wait()
         && cx.store.fetches.has_room(now, Priority::Client)
     {
         let writes = entries.iter().filter(|entry| !entry.is_config);
@@ -80,7 +80,9 @@ fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
         let addresses = writes
             .flat_map(|writes| writes.writes)
             .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout().partitions()));
-        let fetches = addresses.filter_map(|address| replica.fetch_key(&address)).collect();
+        let fetches = addresses
+            .filter_map(|address| replica.disk().fetch_key(&address))
+            .collect();
         cx.store.fetches.begin(cx.outbox, now, Priority::Client, fetches);
     }
 }
@@ -198,7 +200,7 @@ impl Groups {
                 .replica
                 .ready(|| records::encode_frontier(cx.store.frontiers.get(group)));
             if config_epoch != (held.replica.config().epoch, held.replica.config().is_joint()) {
-                held.config_batch = cx.store.replica.last_batch() + 1;
+                held.config_batch = cx.store.replica.log().last_batch() + 1;
             }
             has_changed |= ready.has_changed;
             held.store_entries(cx.store, &mut self.last_sequence, &mut ready);
@@ -232,7 +234,7 @@ impl Groups {
         if has_changed {
             let dropped = held.replica.state().dropped.index;
             while let Some((_, sequence)) = held.sequences.pop_front_if(|(index, _)| *index <= dropped) {
-                cx.store.replica.delete_entry(group, sequence);
+                cx.store.replica.disk_mut().delete_entry(group, sequence);
             }
             let entries = held.replica.last().index - dropped;
             debug_assert_eq!(held.sequences.len() as u64, entries, "the whole log is stored");
@@ -254,7 +256,7 @@ impl Groups {
                 lead.on_applied(at, &writes, bytes);
                 self.sweep.note(cx.cluster, &writes);
             }
-            cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
+            cx.apply_writes(group, writes);
         }
         self.answer_writers(group, at);
     }
@@ -306,7 +308,7 @@ impl Held {
             .sequences
             .pop_back_if(|(index, _)| first_replaced.is_some_and(|first| first <= *index))
         {
-            store.replica.delete_entry(group, sequence);
+            store.replica.disk_mut().delete_entry(group, sequence);
         }
         if let Some(Ok(frontier)) = ready
             .restored
@@ -328,7 +330,7 @@ impl Held {
                 is_config: entry.is_config,
                 data: entry.data,
             };
-            store.replica.put_entry(group, *last_sequence, &entry);
+            store.replica.disk_mut().put_entry(group, *last_sequence, &entry);
         }
         if let Some(number) = ready.awaits_sync {
             store.durable.after_sync(Completion::Logged {

@@ -385,7 +385,7 @@ impl Groups {
     fn try_ask(&mut self, cx: &mut Context<'_>, asker: Asker, ask: Ask) -> Result<(), Box<Told>> {
         let (cluster, bucket) = (cx.cluster, ask.wish.bucket());
         cx.store.readiness(cluster).map_err(|failure| later(&failure))?;
-        if !cx.store.clients.admit_peer_request(cluster, cx.outbox, ask.deadline) {
+        if !cx.admit_peer_request(ask.deadline) {
             return Err(later("the request has reached the leader of the key too late"));
         }
         let config = cx.catalog.bucket_config(cluster, bucket);
@@ -613,8 +613,7 @@ impl Survey {
             }
             Err(error) => {
                 if let EngineError::Damaged { key, .. } = &error {
-                    cx.store
-                        .on_damaged_index(cx.cluster, cx.catalog, cx.outbox, &page.bucket, key, &error);
+                    cx.on_damaged_index(&page.bucket, key, &error);
                 }
                 *later(error)
             }
@@ -642,9 +641,7 @@ fn read_applied(cx: &mut Context<'_>, placement: Placement, bucket: &Bucket, key
     );
     match cx.store.replica.read(&address) {
         Ok(object) => Ok(object.latest_with_dot().cloned()),
-        Err(error) => Err(cx
-            .store
-            .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)),
+        Err(error) => Err(cx.on_damaged_record(address.partition, &error)),
     }
 }
 

@@ -498,9 +498,13 @@ impl Runner {
         let name = words.next("a node")?;
         let replica = self.disk(self.find(&name)?)?;
         let mut lines = Vec::new();
-        for owner in replica.hint_summary().into_keys() {
+        for owner in replica.hints().summary().into_keys() {
             let of = self.world.watch.names.node(owner);
-            for hint in replica.hints(owner, 0, usize::MAX).map_err(|error| error.to_string())? {
+            for hint in replica
+                .hints()
+                .after(owner, 0, usize::MAX)
+                .map_err(|error| error.to_string())?
+            {
                 let object = self.world.watch.names.object_bringing(&hint.object, &hint.dots);
                 let key = render::key_name(&hint.address.bucket, &hint.address.key);
                 lines.push(format!("{name} keeps a hint for {of}: {key} {object}"));
@@ -527,7 +531,7 @@ impl Runner {
             visited.map(|()| count).map_err(|error| error.to_string())
         };
         let (objects, keys, hints) = (count(Space::Object)?, count(Space::Index)?, count(Space::Hint)?);
-        let log = replica.log_entries();
+        let log = replica.log().index().entries();
         let line = format!(
             "{name} has on its disk: objects {objects}, keys in the index {keys}, hints {hints}, entries in the log {log}"
         );

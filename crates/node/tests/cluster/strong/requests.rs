@@ -242,6 +242,7 @@ fn idle_groups_send_nothing_and_keep_no_log() {
             world
                 .node(node)
                 .replica()
+                .disk()
                 .groups()
                 .unwrap()
                 .values()

@@ -26,7 +26,7 @@ struct Cover {
 impl Cover {
     fn now(store: &Store, place: Place) -> Cover {
         let staged = u64::from(store.replica.staged_bytes() > 0);
-        let since = store.replica.last_batch() + staged;
+        let since = store.replica.log().last_batch() + staged;
         Cover { place, since }
     }
 }

@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use annulus_causality::{CausalContext, Instant};
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
-use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied};
+use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied, stream};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
 use crate::cluster::distance::Distance;
 use crate::data::Context;
+use crate::data::replication::catch_up::cross_region::MAX_QUEUED;
 use crate::data::replication::catch_up::wants::Wanted;
 use crate::data::replication::catch_up::{
     CatchUp, GRACE, MAX_PENDING, MAX_WANTS, PAGE_BYTES, PAUSE, PendingRequest, REQUEST_TIMEOUT, RETRY,
@@ -46,7 +47,7 @@ impl CatchUp {
             .filter(|_| cluster.distance_to(peer) == Distance::OtherRegion);
         let most = far.map_or(MAX_PENDING, |co_owner| co_owner.window.size());
         // One request at a time still makes progress, even if clients alone keep the engine behind.
-        let may_send_more = |pending: usize, replica: &Replica| pending < most && !replica.is_engine_behind();
+        let may_send_more = |pending: usize, replica: &Replica| pending < most && !replica.engine().is_behind();
         while let Some(co_owner) = self.peers.get(&peer)
             && (co_owner.pending.is_empty() || may_send_more(co_owner.pending.len(), &cx.store.replica))
             && cx.store.check_disk_space(cluster, Stores::Values).is_ok()
@@ -97,9 +98,9 @@ impl CatchUp {
         let stream = wanted.is_some_and(Wanted::is_streamed).then(|| {
             self.streams.insert(partition, peer);
             if self.begun_from.insert(partition, peer) != Some(peer) {
-                store.replica.abandon_stream(partition);
+                stream::abandon(&mut store.replica, partition);
             }
-            let StreamRequest { from, fingerprints } = store.replica.stream_request(partition);
+            let StreamRequest { from, fingerprints } = stream::request(&store.replica, partition);
             StreamWant { from, fingerprints }
         });
         let mut want = Want {
@@ -173,7 +174,7 @@ impl CatchUp {
 
     fn stop_stream(&mut self, store: &mut Store, partition: PartitionId) {
         self.streams.remove(&partition);
-        store.replica.abandon_stream(partition);
+        stream::abandon(&mut store.replica, partition);
     }
 
     /// The parts of a page that [`CatchUp::on_caught_up`] would take.
@@ -308,7 +309,7 @@ impl CatchUp {
                 self.reschedule(from, partition, cluster.now() + RETRY);
                 match error {
                     ApplyError::Engine(error) => {
-                        cx.store.on_damaged_record(cluster, cx.outbox, partition, &error);
+                        cx.on_damaged_record(partition, &error);
                         self.restart_recoveries(cluster, cx.store);
                     }
                     error => {

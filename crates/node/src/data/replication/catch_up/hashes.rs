@@ -216,7 +216,7 @@ pub(crate) fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<Cl
 
 fn state_of(store: &Store, partition: PartitionId) -> u64 {
     state_hash(
-        store.replica.clock_hash(partition),
+        store.replica.clocks().hash(partition),
         store.replica.contents_hash(partition),
     )
 }

@@ -10,11 +10,12 @@ use crate::cluster::Cluster;
 use crate::data::replication::catch_up::CatchUp;
 use crate::data::store::Store;
 use crate::data::store::heard::count_writes;
+use crate::data::store::objects::storage_view;
 
 impl CatchUp {
     pub(crate) fn note_needed_logs(&mut self, cluster: &Cluster, store: &Store) {
         let mut before = std::mem::take(&mut self.needed_since);
-        let needed = store.replica.logged_partitions();
+        let needed = store.replica.log().index().partitions();
         self.needed_since = needed
             .map(|partition| (partition, before.remove(&partition).unwrap_or(cluster.now())))
             .gather();
@@ -29,10 +30,10 @@ impl CatchUp {
             lags.insert(*peer, lag_to(store, *peer, |_, _, _| {}));
         }
         for (peer, lag) in lags.iter_mut().filter(|(peer, _)| is_away(peer)) {
-            for partition in store.replica.logged_partitions() {
+            for partition in store.replica.log().index().partitions() {
                 if self.shared.contains(*peer, partition) {
-                    let entries = store.replica.log_length(partition) as u64;
-                    lag.behind += store.replica.writes_among(partition, entries);
+                    let entries = store.replica.log().index().length(partition) as u64;
+                    lag.behind += store.replica.log().index().writes_among(partition, entries);
                     lag.partitions += 1;
                 }
             }
@@ -42,11 +43,11 @@ impl CatchUp {
 
     pub(crate) fn replication_view(&self, cluster: &Cluster, store: &Store) -> api::Replication {
         let mut partitions = BTreeMap::<PartitionId, api::PartitionLag>::new();
-        for partition in store.replica.logged_partitions() {
+        for partition in store.replica.log().index().partitions() {
             let since = self.needed_since.get(&partition);
             let age = since.map(|since| cluster.now().saturating_duration_since(*since));
             let lag = lag_of(cluster, &mut partitions, partition);
-            lag.log_entries = store.replica.log_length(partition) as u64;
+            lag.log_entries = store.replica.log().index().length(partition) as u64;
             lag.log_age_seconds = age.unwrap_or_default().as_secs();
         }
         let recovering = store.recovering(cluster);
@@ -66,11 +67,11 @@ impl CatchUp {
         peers.order_by(|one, other| one.name.cmp(&other.name));
         api::Replication {
             node: cluster.settings().name.as_str().to_owned(),
-            log_entries: store.replica.log_entries() as u64,
+            log_entries: store.replica.log().index().entries() as u64,
             partitions_recovering: recovering.len() as u64,
             peers,
             partitions: partitions.into_values().collect(),
-            storage: store.storage_view(cluster),
+            storage: storage_view(store.replica(), cluster),
             groups: None,
         }
     }
@@ -82,7 +83,7 @@ fn lag_to(store: &Store, peer: NodeId, mut visit: impl FnMut(PartitionId, u64, u
     for (partition, theirs) in store.heard.of(peer) {
         let clock = store.replica.clock(partition);
         let [behind, ahead] = [clock.difference(theirs), theirs.difference(clock)]
-            .map(|dots| store.replica.writes_among(partition, count_writes(&dots)));
+            .map(|dots| store.replica.log().index().writes_among(partition, count_writes(&dots)));
         if behind > 0 || ahead > 0 {
             sum.behind = sum.behind.saturating_add(behind);
             sum.ahead = sum.ahead.saturating_add(ahead);

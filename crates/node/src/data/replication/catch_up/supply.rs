@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, Want};
 use annulus_ring::NodeId;
-use annulus_storage::{Fetch, Supplied, Supply};
+use annulus_storage::{Fetch, Supplied, Supply, stream, supply};
 
 use crate::data::Context;
 use crate::data::replication::catch_up::{
@@ -120,23 +120,22 @@ impl CatchUp {
         debug_assert!(*left > 0, "a full page takes no further partition");
         let partition = want.partition;
         let part = match &want.stream {
-            None => cx
-                .store
-                .replica
-                .supply(partition, &want.clock, *left)
-                .map(|supply| match supply {
-                    Supply::LogShort => CaughtPart::LogShort,
-                    Supply::Objects { clock, objects, more } => CaughtPart::Objects {
-                        clock,
-                        objects: objects.into_iter().map(caught_object).collect(),
-                        more,
-                    },
-                }),
+            None => supply::read(&cx.store.replica, partition, &want.clock, *left).map(|supply| match supply {
+                Supply::LogShort => CaughtPart::LogShort,
+                Supply::Objects { clock, objects, more } => CaughtPart::Objects {
+                    clock,
+                    objects: objects.into_iter().map(caught_object).collect(),
+                    more,
+                },
+            }),
             Some(stream) => {
-                let streamed = cx
-                    .store
-                    .replica
-                    .stream(partition, stream.from.as_ref(), &stream.fingerprints, left);
+                let streamed = stream::read(
+                    &cx.store.replica,
+                    partition,
+                    stream.from.as_ref(),
+                    &stream.fingerprints,
+                    left,
+                );
                 streamed.map(|streamed| CaughtPart::Streamed {
                     clock: streamed.clock,
                     from: streamed.from,
@@ -160,7 +159,7 @@ impl CatchUp {
                 part
             }
             Err(error) => {
-                cx.store.on_damaged_record(cx.cluster, cx.outbox, partition, &error);
+                cx.on_damaged_record(partition, &error);
                 self.restart_recoveries(cx.cluster, cx.store);
                 CaughtPart::Refused
             }
@@ -184,10 +183,10 @@ fn fetches_for(store: &Store, stage: Stage, wants: &[Want], mut left: usize) -> 
             continue;
         }
         let more = match (stage, stream) {
-            (Stage::Names, None) => replica.fetch_log_to_supply(*partition, clock, left),
+            (Stage::Names, None) => supply::fetch_log(replica, *partition, clock, left),
             (Stage::Names, Some(_)) => Vec::new(),
-            (Stage::Objects, None) => replica.fetch_supply(*partition, clock, left),
-            (Stage::Objects, Some(stream)) => replica.fetch_stream(*partition, stream.from.as_ref(), left),
+            (Stage::Objects, None) => supply::fetch_objects(replica, *partition, clock, left),
+            (Stage::Objects, Some(stream)) => stream::fetch(replica, *partition, stream.from.as_ref(), left),
         };
         left = left.saturating_sub(more.iter().map(Fetch::bytes).sum());
         fetches.extend(more);

@@ -4,14 +4,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::EventKind;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Testimony;
 use annulus_ring::{Group, NodeId};
 
-use super::STUCK;
-use crate::cluster::Cluster;
-use crate::outbox::Outbox;
 use crate::requester::TaskId;
 
 /// Something to acknowledge, or to continue, once it is durable.
@@ -45,6 +41,9 @@ pub(crate) enum Completion {
     /// A consumer or a revocation that a peer publishes is durable here.
     PeerDeclare { peer: NodeId, request: u64 },
 }
+
+/// A disk is stuck if a sync takes longer than this, or if its fetches stall for so long.
+pub(super) const STUCK: Duration = Duration::from_secs(2);
 
 /// While there are many concurrent writes, a batch waits this long for more of them. That gives fewer and larger batches and
 /// syncs.
@@ -90,18 +89,6 @@ impl Durable {
         self.staged.push(completion);
     }
 
-    /// Lets a task wait until what is staged is on this node's disk.
-    pub(crate) fn await_own_sync(
-        &mut self,
-        cluster: &Cluster,
-        outbox: &mut Outbox,
-        id: TaskId,
-        then: fn(TaskId) -> Completion,
-    ) {
-        outbox.record(EventKind::Sent, "sync", id, cluster.me().0);
-        self.after_sync(then(id));
-    }
-
     /// A staged write does not wait for its sync.
     pub(crate) fn note_unawaited(&mut self) {
         self.has_unawaited = true;
@@ -123,7 +110,7 @@ impl Durable {
     }
 
     /// This batch will store a new incarnation.
-    pub(in crate::data::store) fn begin_incarnation(&mut self, batch: u64) {
+    pub(crate) fn begin_incarnation(&mut self, batch: u64) {
         debug_assert!(batch > self.last_applied, "an incarnation is stored by a later batch");
         self.incarnation_batch = batch;
     }
@@ -187,7 +174,7 @@ impl Durable {
 
     /// The staged batch was applied with this number, or nothing was staged. Returns the batch to sync up to, if a sync must
     /// begin.
-    pub(in crate::data::store) fn on_applied(&mut self, now: Instant, batch: Option<u64>) -> Option<u64> {
+    pub(crate) fn on_applied(&mut self, now: Instant, batch: Option<u64>) -> Option<u64> {
         if let Some(batch) = batch {
             assert!(
                 batch > self.last_applied,
@@ -208,7 +195,7 @@ impl Durable {
     }
 
     /// This batch has writes or votes.
-    pub(in crate::data::store) fn on_written(&mut self, batch: u64) {
+    pub(crate) fn on_written(&mut self, batch: u64) {
         self.first_written.get_or_insert(batch);
     }
 

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use annulus_coordinator::Place;
 use annulus_membership::Witnessed;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::NodeId;
-
-use crate::cluster::Cluster;
 
 /// Number of earlier incarnations to remember. Each peer reports only the last one that it saw.
 const MAX_INCARNATIONS: usize = 64;
@@ -22,7 +19,7 @@ pub(crate) struct Witness {
     /// This node reports nothing until this batch is durable. The batch records that all partitions are recovering.
     silent_until: u64,
     /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
-    history_from: u64,
+    pub(super) history_from: u64,
     /// See [`Witnessed::lost_at`].
     lost_at: u64,
     /// The same, as the directory had it when this process started. `None` if it had no data then.
@@ -111,11 +108,6 @@ impl Witness {
             && !planted(Mutant::OldDiskTrusted)
     }
 
-    /// Whether a peer has shown since the start that this directory is outdated.
-    pub(crate) fn was_contradicted(&self) -> bool {
-        self.silent_until > 0
-    }
-
     /// The node now recovers what the directory lacks, so `said` no longer contradicts it. Batch `from_batch` records that all
     /// partitions are recovering.
     pub(crate) fn accept(&mut self, said: Witnessed, from_batch: u64) {
@@ -125,30 +117,13 @@ impl Witness {
     }
 
     /// The log of earlier incarnations may be that of another directory.
-    pub(in crate::data::store) fn begin_history(&mut self, incarnation: u64) {
+    pub(crate) fn begin_history(&mut self, incarnation: u64) {
         self.history_from = incarnation;
     }
 
-    /// Whether the log of this data directory has ever reached this place. Reading the log shows whether the log still
-    /// has what follows.
-    pub(crate) fn knows_place(&self, cluster: &Cluster, place: Place) -> bool {
-        let ended = self.last_batches.get(&place.incarnation);
-        place.incarnation >= self.history_from
-            && (place.incarnation == cluster.incarnation()
-                || ended.is_some_and(|last| place.batch <= last.saturating_add(1)))
-    }
-
-    /// Whether a reader at this place has seen more of this node's log than its disk has.
-    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: Place) -> bool {
-        let seen = Witnessed {
-            incarnation: place.incarnation,
-            batch: place.batch.saturating_sub(1),
-            lost_at: 0,
-        };
-        // A place from before that belongs to another directory, or peers have told this one that it is outdated.
-        let first = self.last_batches.keys().next();
-        first.is_some_and(|first| place.incarnation >= self.history_from.max(*first))
-            && self.contradicts(cluster.incarnation(), seen)
+    /// Whether a peer has shown since the start that this directory is outdated.
+    pub(super) fn was_contradicted(&self) -> bool {
+        self.silent_until > 0
     }
 }
 

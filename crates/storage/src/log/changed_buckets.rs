@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use annulus_ring::Bucket;
 
-use super::Replica;
-use crate::engine::Engine;
 use crate::log::{Done, LogWriter};
 
 /// Beyond this number of buckets, all are forgotten.
@@ -20,12 +18,13 @@ pub(super) struct ChangedBuckets {
 }
 
 impl ChangedBuckets {
-    fn after(known_after: u64) -> ChangedBuckets {
+    pub(super) fn after(known_after: u64) -> ChangedBuckets {
         let last = BTreeMap::new();
         ChangedBuckets { known_after, last }
     }
 
     pub(super) fn note(&mut self, batch: u64, log: &LogWriter) {
+        debug_assert!(batch > self.known_after, "batches are noted in order");
         if log.has_unnamed() || self.last.len() > MAX_BUCKETS {
             *self = ChangedBuckets::after(batch);
         }
@@ -37,23 +36,13 @@ impl ChangedBuckets {
             }
         }
     }
-}
 
-impl<E: Engine> Replica<E> {
-    /// Begins to remember which buckets change, unless it does so already. Until then, commits do nothing for it.
-    pub fn watch_buckets(&mut self) {
-        let last_batch = self.last_batch();
-        self.changed_buckets
-            .get_or_insert_with(|| ChangedBuckets::after(last_batch));
-    }
-
-    /// The buckets that committed batches after this one have changed. `None` if any bucket may have changed.
-    pub fn buckets_changed_after(&self, batch: u64) -> Option<Vec<Bucket>> {
-        let changed = self
-            .changed_buckets
-            .as_ref()
-            .filter(|changed| changed.known_after <= batch)?;
-        let later = changed.last.iter().filter(|(_, last)| **last > batch);
+    /// `None` if any bucket may have changed.
+    pub(super) fn changed_after(&self, batch: u64) -> Option<Vec<Bucket>> {
+        if batch < self.known_after {
+            return None;
+        }
+        let later = self.last.iter().filter(|(_, last)| **last > batch);
         later
             .map(|(name, _)| Bucket::parse(str::from_utf8(name).ok()?).ok())
             .collect()
