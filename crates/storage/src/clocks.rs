@@ -194,20 +194,14 @@ impl Clocks {
         }
     }
 
-    /// Replaces all clocks by a checkpoint and returns its batch number. Allocated dots stay used.
+    /// Reads the clocks of a checkpoint, and returns its batch number.
     pub(crate) fn restore(&mut self, reader: &mut Reader) -> Result<u64, DecodeError> {
-        self.reset();
         let number = reader.varint("checkpoint")?;
         for _ in 0..reader.count(3, "checkpoint")? {
             let partition = read_partition(reader)?;
             self.clocks.insert(partition, Clock::of(CausalContext::decode(reader)?));
         }
         Ok(number)
-    }
-
-    pub(crate) fn reset(&mut self) {
-        self.clocks = PartitionMap::default();
-        self.entries_since_checkpoint = 0;
     }
 
     pub(crate) fn replay(&mut self, batch: &LogBatch, layout: &Layout) {

@@ -42,13 +42,13 @@ impl<E: Engine> Disk<E> {
         self.engine.take_endangered()
     }
 
-    /// Remembers how a commit or a load has ended. After a failure, the replica's memory does not match the records.
+    /// Remembers how a commit has ended. After a failure, the replica's memory does not match the records.
     pub(crate) fn note_result(&mut self, result: Result<(), EngineError>) -> Result<(), EngineError> {
         self.failed = result.as_ref().err().cloned();
         result
     }
 
-    /// Fails if the last commit or load has.
+    /// Fails if a commit has failed.
     pub(crate) fn check(&self) -> Result<(), EngineError> {
         match &self.failed {
             None => Ok(()),
@@ -87,7 +87,7 @@ impl<E: Engine> Disk<E> {
     }
 
     pub(crate) fn commit(&mut self) -> Result<(), EngineError> {
-        debug_assert!(self.failed.is_none(), "a failed disk is reloaded first");
+        debug_assert!(self.failed.is_none(), "no batch follows a failed one");
         self.bytes = 0;
         let mut batch = Batch::with_capacity(self.spaces.iter().map(BTreeMap::len).sum());
         for space in Space::ALL {
@@ -102,10 +102,6 @@ impl<E: Engine> Disk<E> {
             }
         }
         self.engine.apply(batch)
-    }
-
-    pub(crate) fn discard_staged(&mut self) {
-        (self.spaces, self.bytes) = Default::default();
     }
 
     /// Reads a record's payload as it will be after the commit.

@@ -211,7 +211,6 @@ impl Fingerprints {
     }
 
     pub(crate) fn restore(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        self.reset();
         for _ in 0..reader.count(2 + 8 * SUB_RANGES, "fingerprints")? {
             let partition = read_partition(reader)?;
             let mut sums = [0; SUB_RANGES];
@@ -221,10 +220,6 @@ impl Fingerprints {
             self.sums.insert(partition, sums);
         }
         Ok(())
-    }
-
-    pub(crate) fn reset(&mut self) {
-        *self = Fingerprints::default();
     }
 }
 

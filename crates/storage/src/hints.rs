@@ -394,13 +394,4 @@ impl HintIndex {
     pub(crate) fn bytes(&self) -> u64 {
         self.owners.values().map(|(count, _)| count.bytes).sum()
     }
-
-    /// Removes all hints. Keeps the limit, and what does not depend on the disk.
-    fn reset(&mut self) {
-        *self = HintIndex {
-            limit_bytes: self.limit_bytes,
-            next_sequence: self.next_sequence,
-            ..HintIndex::default()
-        };
-    }
 }

@@ -140,8 +140,8 @@ impl KnownRanges {
     }
 
     /// Loads the known ranges, and drops damaged ones.
-    pub(crate) fn load(&mut self, disk: &mut Disk<impl Engine>) -> Result<(), EngineError> {
-        self.reset();
+    pub(crate) fn load(disk: &mut Disk<impl Engine>) -> Result<KnownRanges, EngineError> {
+        let mut ranges = KnownRanges::default();
         let until = [KNOWN_RANGES, &[u8::MAX]].concat();
         let mut damaged = Vec::new();
 
@@ -151,7 +151,7 @@ impl KnownRanges {
                     let partition = Bytes::copy_from_slice(&key[KNOWN_RANGES.len()..]);
                     let partition = record::decode(Space::Meta, key, partition, record::read_partition)?;
                     let payload = record::open(Space::Meta, key, Bytes::copy_from_slice(frame))?;
-                    record::decode(Space::Meta, key, payload, |reader| self.restore(partition, reader))
+                    record::decode(Space::Meta, key, payload, |reader| ranges.restore(partition, reader))
                 };
                 if read().is_err() {
                     damaged.push(Bytes::copy_from_slice(key));
@@ -159,7 +159,7 @@ impl KnownRanges {
                 ControlFlow::Continue(())
             })?;
         damaged.into_iter().for_each(|key| disk.delete(Space::Meta, key));
-        Ok(())
+        Ok(ranges)
     }
 
     fn restore(&mut self, partition: PartitionId, reader: &mut Reader) -> Result<(), DecodeError> {

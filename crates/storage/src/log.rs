@@ -97,7 +97,7 @@ pub struct LogEntry {
 /// A committed batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogBatch {
-    /// The batch's number. Numbers increase, and none is used twice.
+    /// The batch's number. Numbers increase.
     pub number: u64,
     /// Its entries. Empty if the batch contains only hints or metadata.
     pub entries: Vec<LogEntry>,

@@ -111,8 +111,8 @@ pub struct ReplicaSize {
 ///
 /// Changes are staged until [`Replica::commit`] writes them as one batch. Reads see staged changes.
 ///
-/// After a failed commit the clocks contain dots that are not stored, so every call returns [`EngineError::Failed`]. If
-/// [`EngineError::usable`] is true, call [`Replica::reload`] to continue. Otherwise reopen the engine and the replica.
+/// After a failed commit the clocks contain dots that are not stored, so every call returns [`EngineError::Failed`]. Open the replica again
+/// to continue.
 ///
 /// ```
 /// use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version};
@@ -170,27 +170,35 @@ impl<E: Engine> Replica<E> {
     /// If the engine fails. Damaged clocks or a damaged log are no error: they are rebuilt from the objects, and all partitions
     /// are marked as recovering.
     pub fn open(engine: E, new_partitions: Partitions) -> Result<Replica<E>, EngineError> {
+        let mut disk = Disk::new(engine);
+        let stored = disk.load(layout::LAYOUT, layout::decode)?;
+        let is_layout_stored = stored.is_some();
+        let layout = stored.unwrap_or_else(|| Layout::from(new_partitions));
         let mut replica = Replica {
-            disk: Disk::new(engine),
-            layout: Layout::from(new_partitions),
-            is_layout_stored: false,
+            recovering: Recovering::load(&disk)?,
+            unchecked: Unchecked::load(&disk)?,
+            abandoned: Abandoned::load(&disk, &layout)?,
+            known_ranges: KnownRanges::load(&mut disk)?,
+            spares: Spares::load(&mut disk)?,
+            disk,
+            layout,
+            is_layout_stored,
             dividing: None,
             clocks: Clocks::default(),
             fingerprints: Fingerprints::default(),
-            known_ranges: KnownRanges::default(),
             log: Log::new(),
             hints: HintIndex::default(),
             streams: BTreeMap::new(),
-            recovering: Recovering::default(),
-            unchecked: Unchecked::default(),
-            abandoned: Abandoned::default(),
             shelf: Shelf::default(),
-            spares: Spares::default(),
             lost: RefCell::default(),
             recent: RefCell::new(None),
             digests: Digests::default(),
         };
-        replica.reload()?;
+        match replica.load_clocks() {
+            Err(EngineError::Damaged { .. }) => recovery::rebuild(&mut replica)?,
+            loaded => loaded?,
+        }
+        replica.hints_mut().load()?;
         Ok(replica)
     }
 
@@ -202,33 +210,6 @@ impl<E: Engine> Replica<E> {
     /// Sets the limit of log records that are kept for change feeds; see [`crate::DEFAULT_HISTORY_BYTES`].
     pub fn set_history_limit_bytes(&mut self, limit: u64) {
         self.log.set_history_limit_bytes(limit);
-    }
-
-    /// Discards staged changes and loads the stored state again. Call it after a failed commit if the engine is still usable.
-    /// Dots and batch numbers are not reused.
-    pub fn reload(&mut self) -> Result<(), EngineError> {
-        self.disk.discard_staged();
-        self.recent.take();
-        self.digests = Digests::default();
-        self.log.reset();
-        self.streams.clear();
-        self.shelf.clear();
-        let loaded = self.load();
-        self.disk.note_result(loaded)
-    }
-
-    fn load(&mut self) -> Result<(), EngineError> {
-        self.load_layout()?;
-        self.recovering = Recovering::load(&self.disk)?;
-        self.unchecked = Unchecked::load(&self.disk)?;
-        self.abandoned = Abandoned::load(&self.disk, &self.layout)?;
-        self.known_ranges.load(&mut self.disk)?;
-        self.spares.load(&mut self.disk)?;
-        match self.load_clocks() {
-            Err(EngineError::Damaged { .. }) => recovery::rebuild(self)?,
-            loaded => loaded?,
-        }
-        self.hints_mut().load()
     }
 
     /// The engine. It has only the committed changes.

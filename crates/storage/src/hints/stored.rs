@@ -154,7 +154,6 @@ impl<E: Engine> HintsMut<'_, E> {
 
     /// Loads the hints. Damaged ones are remembered and skipped, so that the others can still be delivered.
     pub(crate) fn load(&mut self) -> Result<(), EngineError> {
-        self.index.reset();
         let (hints, layout) = (&mut *self.index, self.layout);
         self.disk.engine().scan(Space::Hint, &[], None, &mut |key, frame| {
             let id = hints::parse_key(key);

@@ -28,9 +28,6 @@ pub const DEFAULT_LOG_LIMIT: usize = 1_000_000;
 /// are not decoded.
 const NEEDED_FROM: &[u8] = b"needed-from";
 
-/// At most this many failed batches in a row get empty records. After more of them, feeds continue at another replica.
-const MAX_GAP: usize = 1024;
-
 /// How many log records one batch deletes while clients wait for it. More would delay them.
 const LOG_DELETES: usize = 64;
 /// The same while the node is idle. There can be millions, and deleting these takes some milliseconds.
@@ -301,21 +298,15 @@ impl Log {
         Ok(())
     }
 
-    /// Forgets the next record, and all that was known of the stored ones. Batch numbers are not used again.
-    pub(crate) fn reset(&mut self) {
-        (self.writer, self.index, self.times, self.changed_buckets) = Default::default();
-    }
-
-    /// Reads the stored records after a [reset](Log::reset). Replays those after the checkpoint, which has this number and timestamp.
+    /// Reads the stored records. Replays those after the checkpoint, which has this number and timestamp.
     pub(crate) fn load(
         &mut self,
-        disk: &mut Disk<impl Engine>,
+        disk: &Disk<impl Engine>,
         layout: &Layout,
         (checkpoint, mut last_stamp): (u64, Option<Timestamp>),
         clocks: &mut Clocks,
         fingerprints: &mut Fingerprints,
     ) -> Result<(), EngineError> {
-        debug_assert_eq!(self.index.entries(), 0, "no entry is counted twice");
         let (first, mut last) = (self.load_history_start(disk, checkpoint)?, checkpoint);
         log::read_since(disk.engine(), first.saturating_sub(1), &mut |batch| {
             for (at, entry) in batch.entries.iter().enumerate() {
@@ -342,8 +333,7 @@ impl Log {
             }
             ControlFlow::Continue(())
         })?;
-        self.next_batch = self.next_batch.max(last + 1);
-        self.fill_gap(disk, last);
+        self.next_batch = last + 1;
         self.last_stamp = last_stamp;
         Ok(())
     }
@@ -376,18 +366,6 @@ impl Log {
             ControlFlow::Continue(())
         })?;
         Ok(first)
-    }
-
-    /// Stages empty records for the failed batches after `last`. Without them, a reader would believe that log records are missing.
-    fn fill_gap(&self, disk: &mut Disk<impl Engine>, last: u64) {
-        for number in (last + 1..self.next_batch).take(MAX_GAP) {
-            let key = log::key(number);
-            let frame = record::seal(Space::Log, &key, |out| {
-                LogWriter::default().encode(out);
-                Fingerprints::default().finish(out);
-            });
-            disk.put(Space::Log, key, frame);
-        }
     }
 
     /// Stages the deletion of all records, because some are damaged.

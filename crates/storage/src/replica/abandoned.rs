@@ -17,7 +17,7 @@ const ABANDONED: &[u8] = b"abandoned";
 #[derive(Debug, Default)]
 pub(super) struct Abandoned {
     partitions: BTreeSet<PartitionId>,
-    /// Those that [`discard::step`](super::discard::step) has emptied. Kept only in memory.
+    /// Those that [`discard::step`] has emptied. Kept only in memory.
     emptied: BTreeSet<PartitionId>,
     /// Whether `partitions` differ from what is stored or staged.
     has_changed: bool,

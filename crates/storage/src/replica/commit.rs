@@ -81,14 +81,12 @@ impl<E: Engine> Replica<E> {
 
     /// Restores clocks, fingerprints and log from the last checkpoint and the records after it.
     pub(super) fn load_clocks(&mut self) -> Result<(), EngineError> {
-        self.clocks.reset();
-        self.fingerprints.reset();
         let checkpoint = self.disk.load(CLOCKS, |reader| {
             let number = self.clocks.restore(reader)?;
             self.fingerprints.restore(reader)?;
             Ok((number, log::decode_last_stamp(reader)?))
         })?;
-        let (disk, clocks) = (&mut self.disk, &mut self.clocks);
+        let (disk, clocks) = (&self.disk, &mut self.clocks);
         self.log.load(
             disk,
             &self.layout,

@@ -2,14 +2,14 @@
 
 use std::ops::ControlFlow;
 
-use annulus_causality::{put_bytes, put_varint};
+use annulus_causality::{DecodeError, Reader, put_bytes, put_varint};
 use annulus_ring::{Dividing, Layout, Partitions};
 
 use super::abandoned::abandoned_in;
 use super::{Replica, splitting};
 use crate::engine::{Engine, EngineError, Space};
 
-const LAYOUT: &[u8] = b"layout";
+pub(super) const LAYOUT: &[u8] = b"layout";
 /// A split that was not prepared has about this much in memory at a time.
 const READ_BYTES: usize = 1 << 20;
 
@@ -96,26 +96,6 @@ impl<E: Engine> Replica<E> {
         Ok(())
     }
 
-    pub(super) fn load_layout(&mut self) -> Result<(), EngineError> {
-        let stored = self.disk.load(LAYOUT, |reader| {
-            let mut count = || Ok(u32::try_from(reader.varint("partitions")?).unwrap_or(0));
-            let (original, now) = (count()?, count()?);
-            let partitions = Partitions::new(original)
-                .ok()
-                .and_then(|original| original.halved_to(now));
-            let partitions = partitions.ok_or_else(|| reader.malformed("partitions"))?;
-            if reader.is_empty() {
-                return Ok(Layout::from(partitions));
-            }
-            Layout::decode_splits(partitions, &reader.bytes("splits")?).ok_or_else(|| reader.malformed("splits"))
-        })?;
-        self.is_layout_stored = stored.is_some();
-        if let Some(layout) = stored {
-            self.layout = layout;
-        }
-        Ok(())
-    }
-
     pub(super) fn stage_layout(&mut self) {
         let partitions = self.layout.partitions();
         let counts = [partitions.original(), partitions].map(|partitions| u64::from(partitions.count()));
@@ -130,6 +110,19 @@ impl<E: Engine> Replica<E> {
 
         self.is_layout_stored = true;
     }
+}
+
+pub(super) fn decode(reader: &mut Reader) -> Result<Layout, DecodeError> {
+    let mut count = || Ok(u32::try_from(reader.varint("partitions")?).unwrap_or(0));
+    let (original, now) = (count()?, count()?);
+    let partitions = Partitions::new(original)
+        .ok()
+        .and_then(|original| original.halved_to(now));
+    let partitions = partitions.ok_or_else(|| reader.malformed("partitions"))?;
+    if reader.is_empty() {
+        return Ok(Layout::from(partitions));
+    }
+    Layout::decode_splits(partitions, &reader.bytes("splits")?).ok_or_else(|| reader.malformed("splits"))
 }
 
 /// Whether the replica has no clock, log entry, hint or object.

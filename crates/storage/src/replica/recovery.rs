@@ -196,8 +196,7 @@ fn reset_to(replica: &mut Replica<impl Engine>, partition: PartitionId, scan: Sc
 
 /// Rebuilds all clocks from the live versions after the clocks or the log were damaged. Marks all partitions as recovering.
 pub(super) fn rebuild(replica: &mut Replica<impl Engine>) -> Result<(), EngineError> {
-    replica.clocks.reset();
-    replica.fingerprints.reset();
+    (replica.clocks, replica.fingerprints) = Default::default();
     replica.log.erase(&mut replica.disk)?;
     let mut scans = BTreeMap::<PartitionId, Scan>::new();
     replica.engine().scan(Space::Object, &[], None, &mut |key, frame| {

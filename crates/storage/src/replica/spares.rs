@@ -80,12 +80,12 @@ impl Spares {
     }
 
     /// Loads as many spares as fit into memory.
-    pub(super) fn load(&mut self, disk: &mut Disk<impl Engine>) -> Result<(), EngineError> {
-        *self = Spares {
+    pub(super) fn load(disk: &mut Disk<impl Engine>) -> Result<Spares, EngineError> {
+        let mut spares = Spares {
             unloaded_from: Some(Bytes::new()),
             ..Spares::default()
         };
-        self.load_more(disk, usize::MAX)
+        spares.load_more(disk, usize::MAX).map(|()| spares)
     }
 
     /// Loads some spares if there is room again. Call it just after a commit, when the engine has all of them.

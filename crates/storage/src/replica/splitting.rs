@@ -33,7 +33,7 @@ pub fn unprepared(replica: &Replica<impl Engine>) -> usize {
     replica.fingerprints.parting().map_or(0, Parting::unread)
 }
 
-/// Reads objects for the [expected](expect) split, about `budget` bytes.
+/// Reads objects for the [expected](expect()) split, about `budget` bytes.
 pub fn step(replica: &mut Replica<impl Engine>, mut budget: usize) -> Result<(), EngineError> {
     replica.disk.check()?;
     while budget > 0

@@ -21,6 +21,11 @@ impl Log {
         }
     }
 
+    /// Opens the replica again, as a restart does.
+    fn reopen(&mut self) {
+        self.replica = Replica::open(self.replica.engine().clone(), Partitions::default()).unwrap();
+    }
+
     fn address(name: &str) -> Address {
         let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse(name.to_owned()).unwrap());
         Address::new(bucket, key, Placement::anywhere(3), Partitions::default())
@@ -139,7 +144,7 @@ fn records_stay_for_readers_after_all_owners_have_the_writes() {
         log.replica.trim_log();
         log.replica.commit().unwrap();
     }
-    log.replica.reload().unwrap();
+    log.reopen();
     assert_eq!(
         log.replica.log().index().entries(),
         0,
@@ -169,7 +174,7 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
         (gaps(&receiver, start), gaps(&receiver, next)),
         (vec![partition], vec![])
     );
-    receiver.replica.reload().unwrap();
+    receiver.reopen();
     assert_eq!(gaps(&receiver, start), [partition], "the log has a note");
     let halved = Partitions::default()
         .halved_to(2 * Partitions::default().count())
@@ -178,7 +183,7 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
     receiver.replica.commit().unwrap();
     let parts: Vec<_> = halved.overlapping(partition).collect();
     assert_eq!((parts.len(), gaps(&receiver, start)), (2, parts.clone()));
-    receiver.replica.reload().unwrap();
+    receiver.reopen();
     assert_eq!(gaps(&receiver, start), parts, "the checkpoint has the gaps");
     assert_eq!(gaps(&receiver, next), []);
 }
@@ -207,7 +212,9 @@ fn what_a_reader_needs_survives_a_restart() {
     assert_eq!(log.changes(places[0], 9), None, "nobody needs these records");
     assert_eq!(log.seen(places[1]).len(), 510);
     assert!(log.replica.log().history_bytes_from(places[1]) > Some(20_000));
-    log.replica.reload().unwrap();
+    log.reopen();
+    log.replica.set_history_limit_bytes(5_000);
+    log.replica.log_mut().retain_history(Some(places[1].batch), 1 << 20);
     write(&mut log, 1);
     assert_eq!(log.seen(places[1]).len(), 511);
     log.replica.log_mut().retain_history(None, 1 << 20);

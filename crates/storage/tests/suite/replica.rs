@@ -400,7 +400,8 @@ impl Side {
             matches!(error, EngineError::Failed { .. }),
             "after a failed commit, reads fail because the clocks contain dots that are not stored"
         );
-        self.replica.reload().unwrap();
+        self.replica = Replica::open(self.engine.clone(), partitions()).unwrap();
+        self.actor.incarnation += 1;
         self.twin = self.committed.reopened();
     }
 

@@ -113,15 +113,13 @@ impl Probed {
         for (peer, partitions) in co_owned(cluster, placement) {
             if cluster.is_reachable(peer) {
                 let (epoch, hash) = (cluster.epoch(), hash_of(cx.store, &partitions));
-                cx.outbox.send(
-                    peer,
-                    Message::Probe {
-                        request,
-                        epoch,
-                        placement,
-                        hash,
-                    },
-                );
+                let message = Message::Probe {
+                    request,
+                    epoch,
+                    placement,
+                    hash,
+                };
+                cx.outbox.send(peer, message);
                 self.probes.insert(
                     (peer, request),
                     Probe {

@@ -85,12 +85,10 @@ impl Expiry {
         let found = match expiry::eventual_keys(&cx.store.replica, self.last.as_ref(), until, MAX_LOOKS) {
             Ok(found) => found,
             Err(error) => {
-                cx.outbox.warn_once(
-                    "expiry",
-                    format!(
-                        "Expired versions cannot be read: {error}. They stay on disk, and the node will try again."
-                    ),
+                let text = format!(
+                    "Expired versions cannot be read: {error}. They stay on disk, and the node will try again."
                 );
+                cx.outbox.warn_once("expiry", text);
                 return true;
             }
         };

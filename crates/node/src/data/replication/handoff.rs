@@ -195,13 +195,11 @@ impl Handoff {
         for hint in hints.into_iter().filter(|hint| wanted.contains(&hint.sequence)) {
             delivery.sent.insert(hint.sequence);
             let delta = cx.store.delta(cx.cluster, &hint.address, hint.dots, hint.object);
-            cx.outbox.send(
-                owner,
-                Message::Hint {
-                    sequence: hint.sequence + offset,
-                    delta: Arc::new(delta),
-                },
-            );
+            let message = Message::Hint {
+                sequence: hint.sequence + offset,
+                delta: Arc::new(delta),
+            };
+            cx.outbox.send(owner, message);
             if planted(Mutant::HintForgottenWhenSent) {
                 cx.store.replica.hints_mut().forget(owner, hint.sequence);
             }

@@ -112,10 +112,8 @@ impl Scrub {
     fn rate_after(&mut self, cx: &Context<'_>, bytes: usize) -> f64 {
         let (settings, now) = (cx.cluster.settings(), cx.cluster.now());
         let limit = settings.scrub_bytes_per_second as f64;
-        let (is_busy, reads_wait) = (
-            cx.store.clients.is_busy(cx.cluster),
-            cx.store.replica.engine().reads_wait(),
-        );
+        let is_busy = cx.store.clients.is_busy(cx.cluster);
+        let reads_wait = cx.store.replica.engine().reads_wait();
         if self.is_urgent || !(is_busy || reads_wait) {
             return limit;
         }

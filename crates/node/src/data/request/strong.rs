@@ -184,14 +184,11 @@ impl Requests {
         if task.deadline <= cluster.now() || is_hopeless || (work.may_have_written && !work.may_repeat()) {
             let refusal = work.refusal.take().filter(|_| node.is_some() || work.may_have_written);
             let detail = refusal.unwrap_or_else(|| self.groups.why_no_leader(cluster, group));
-            return self.end_strong(
-                cx,
-                *task,
-                Err(Failure::NoLeader {
-                    detail,
-                    outcome: Outcome::None,
-                }),
-            );
+            let failure = Failure::NoLeader {
+                detail,
+                outcome: Outcome::None,
+            };
+            return self.end_strong(cx, *task, Err(failure));
         }
         let Some(node) = node else {
             return self.tasks.keep_until(cluster.now() + LONGEST_PAUSE, task);
@@ -226,10 +223,8 @@ impl Requests {
     ) -> u64 {
         let cluster = cx.cluster;
         self.last_attempt += 1;
-        let (attempt, declared) = (
-            (cluster.incarnation(), self.last_attempt),
-            cx.catalog.declared_version(wish.bucket()),
-        );
+        let attempt = (cluster.incarnation(), self.last_attempt);
+        let declared = cx.catalog.declared_version(wish.bucket());
         let ask = Ask {
             request,
             attempt,
@@ -265,14 +260,12 @@ impl Requests {
                         .map_or_else(Told::Failed, |()| told),
                     _ => told,
                 };
-                cx.outbox.send(
-                    node,
-                    Message::Told {
-                        request: task,
-                        attempt,
-                        told,
-                    },
-                );
+                let message = Message::Told {
+                    request: task,
+                    attempt,
+                    told,
+                };
+                cx.outbox.send(node, message);
             }
         }
         if self.groups.take_leaders_changed() {

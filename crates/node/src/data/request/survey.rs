@@ -118,14 +118,11 @@ impl Requests {
                 .map(|group| self.groups.why_no_leader(cluster, group))
                 .or(work.refusal.take());
             let detail = why.unwrap_or_else(|| "the leaders of some keys have not answered in time".to_owned());
-            return self.reply(
-                cx,
-                task.requester,
-                Err(Failure::NoLeader {
-                    detail,
-                    outcome: Outcome::None,
-                }),
-            );
+            let failure = Failure::NoLeader {
+                detail,
+                outcome: Outcome::None,
+            };
+            return self.reply(cx, task.requester, Err(failure));
         }
         for (leader, indexes) in by_leader {
             let groups = indexes.clone();

@@ -86,10 +86,7 @@ impl Store {
                 return;
             }
         }
-        debug_assert!(
-            self.replica.is_recovering(partition),
-            "a damaged partition must not serve"
-        );
+        debug_assert!(self.replica.is_recovering(partition), "damaged data must not serve");
         outbox.counters.recoveries += 1;
         self.confirmation.restart_catch_up(partition, Cause::Damage);
     }

@@ -125,8 +125,8 @@ impl Context<'_> {
     /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
     pub(crate) fn apply_writes(&mut self, group: Group, writes: Writes) {
         let partition = self.store.partition_of(group);
-        if writes.writes.is_empty() && writes.after.has_closed_reigns(group) && self.store.copy_of(group).is_complete()
-        {
+        let only_closes = writes.writes.is_empty() && writes.after.has_closed_reigns(group);
+        if only_closes && self.store.copy_of(group).is_complete() {
             let closed = writes.after.closable_reigns(group);
             self.store.replica.close(partition, &closed);
         }

@@ -61,7 +61,7 @@ impl Store {
         self.with_own_hints(address, self.replica.read(address)?)
     }
 
-    /// See [`Replica::read_to_compare`](annulus_storage::Replica::read_to_compare).
+    /// See [`read_to_compare`](annulus_storage::Replica::read_to_compare).
     pub(crate) fn read_to_compare(&mut self, address: &Address) -> Result<Object, EngineError> {
         let object = self.replica.read_to_compare(address)?;
         self.with_own_hints(address, object)
@@ -129,10 +129,8 @@ impl Context<'_> {
         object: Object,
     ) -> Result<(), HintError> {
         debug_assert!(!address.partition.placement.is_strong(), "groups have no hints");
-        self.store
-            .replica
-            .hints_mut()
-            .add(owner, address, dots, object, hint_deadline(self.cluster))?;
+        let mut hints = self.store.replica.hints_mut();
+        hints.add(owner, address, dots, object, hint_deadline(self.cluster))?;
         self.store.has_own_hints |= owner == self.cluster.me();
         self.outbox.counters.hints_stored += 1;
         self.store.hint_timer.schedule(self.cluster.now());

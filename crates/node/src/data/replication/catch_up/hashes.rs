@@ -203,15 +203,13 @@ impl CatchUp {
 pub(crate) fn send_clock_hashes(cx: &mut Context<'_>, to: NodeId, ranges: Vec<ClockRange>) {
     let durable = cx.store.report_of_disk(cx.cluster);
     let synced = cx.store.durable.last_synced();
-    cx.outbox.send(
-        to,
-        Message::ClockHashes {
-            durable,
-            synced,
-            epoch: cx.cluster.epoch(),
-            ranges,
-        },
-    );
+    let message = Message::ClockHashes {
+        durable,
+        synced,
+        epoch: cx.cluster.epoch(),
+        ranges,
+    };
+    cx.outbox.send(to, message);
 }
 
 fn state_of(store: &Store, partition: PartitionId) -> u64 {

@@ -106,13 +106,11 @@ impl CatchUp {
             };
             caught.push(Caught { partition, part });
         }
-        cx.outbox.send(
-            from,
-            Message::CaughtUp {
-                request: request.number,
-                caught,
-            },
-        );
+        let message = Message::CaughtUp {
+            request: request.number,
+            caught,
+        };
+        cx.outbox.send(from, message);
     }
 
     /// `left` is the space that is left in the page.
