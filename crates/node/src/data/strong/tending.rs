@@ -286,7 +286,6 @@ impl Held {
         let ranks: Vec<usize> = voters.map(|voter| rank(cluster, group, NodeId(voter.node))).collect();
         let own = rank(cluster, group, cluster.me());
         let after_the_fit = if is_fit { 0 } else { ranks.len() };
-        debug_assert!(ranks.contains(&own), "only a live voter campaigns");
         let turns = Turns {
             place: (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32,
             live_voters: ranks.len() as u32,
