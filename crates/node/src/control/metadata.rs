@@ -137,7 +137,7 @@ fn may_take_ring(control: &Control<'_>, from: NodeId, theirs: &Topology) -> bool
         return is_from_member && !is_left_out && !cluster.is_kept_out();
     }
     // If all members were restored, they may have closed incarnations whose writes only later members have. They begin a new generation instead.
-    is_from_member || !cluster.has_gone_on() || !control.store.has_served_old_ring(cluster, theirs)
+    is_from_member || !cluster.has_gone_on() || !control.store.witness.has_served_old_ring(cluster, theirs)
 }
 
 /// Sends this node's metadata to a peer that has gossiped an earlier edition.
@@ -181,20 +181,20 @@ pub(super) fn on_formed(control: &mut Control<'_>, founders: &[Founder], partiti
 pub(crate) fn confirm_epoch(cluster: &mut Cluster, store: &mut Store) {
     let Some(by) = cluster.epoch_confirmed_by() else { return };
     if by == ConfirmedBy::RestartedMajority {
-        store.note_loss(Loss::Possible);
+        store.losses_mut().note(Loss::Possible);
     }
     act_in_epoch(cluster, store);
     // Links get pages once the epoch is confirmed, so the loss needs its number now.
-    store.announce_loss(cluster);
+    store.losses_mut().announce(cluster);
 }
 
 fn act_in_epoch(cluster: &mut Cluster, store: &mut Store) {
     cluster.trust_epoch(store);
-    store.forget_loss_outside_ring(cluster);
+    store.losses_mut().forget_outside_ring(cluster);
     store.doubt_data(cluster);
     store.note_last_copies(cluster);
     // Hints may have been waiting for this.
-    store.check_hints_now(cluster);
+    store.hint_timer.set(cluster.now());
 }
 
 /// Makes this topology the current one, and changes the replica's layout in the same step.
@@ -221,15 +221,17 @@ fn adopt(control: &mut Control<'_>, topology: Arc<Topology>) {
         topology.ring().layout(),
         "keys are addressed as the ring says"
     );
-    let has_asked_wrong_owners = control.store.has_served_old_ring(control.cluster, &topology);
+    let has_asked_wrong_owners = control.store.witness.has_served_old_ring(control.cluster, &topology);
     let before = control.cluster.set_topology((id, key), topology);
     control.cluster.note_absent();
     match &before {
-        None if control.store.replica().is_any_recovering() => control.store.unconfirm_all(control.cluster),
+        None if control.store.replica().is_any_recovering() => {
+            control.store.confirmation.unconfirm_all(control.cluster)
+        }
         None => {}
         Some(before) => {
             control.store.rename_gap_regions(control.cluster, before);
-            control.store.note_lost_members(control.cluster, before);
+            control.store.losses_mut().note_lost_members(control.cluster, before);
             control.store.gain_partitions(control.cluster, control.outbox, before);
         }
     }

@@ -181,7 +181,7 @@ impl Feeds {
             Ok(pulled) => {
                 (pull.from, pull.at_least) = (PullFrom::Log(pulled.until), CausalContext::new());
                 if self.waiting.is_empty() {
-                    self.looked_to = cx.store.replica.log_end();
+                    self.looked_to = cx.store.replica.log().end();
                 }
                 let change = cluster.topology().and_then(Topology::change);
                 let deadline = match change.map(|change| change.stage) {
@@ -255,9 +255,10 @@ impl Feeds {
 
     /// The requests for keys that have changed. The others begin to wait at the end of the log, so that it is read only once for all.
     fn concerned(&mut self, cluster: &Cluster, store: &Store) -> Vec<Asker> {
-        let end = store.replica.log_end();
+        let end = store.replica.log().end();
         let from = std::mem::replace(&mut self.looked_to, end);
-        let changed = store.replica.changed_scopes(from).ok().flatten();
+        debug_assert!(from <= end, "the log only grows");
+        let changed = store.replica.changes().scopes(from).ok().flatten();
         let mut concerned = Vec::new();
         for (asker, Waiting { pull, .. }) in &mut self.waiting {
             let scope = [pull.bucket.as_str().as_bytes(), &[0], &pull.prefix].concat();
@@ -283,11 +284,13 @@ impl Feeds {
         }
         self.deadlines.insert((waiting.deadline, asker));
         self.waiting.insert(asker, waiting);
+        debug_assert!(self.waiting.len() <= MAX_WAITING, "further requests are refused");
     }
 
     fn take(&mut self, asker: Asker) -> Option<(Asker, Waiting)> {
         let waiting = self.waiting.remove(&asker)?;
-        self.deadlines.remove(&(waiting.deadline, asker));
+        let had_deadline = self.deadlines.remove(&(waiting.deadline, asker));
+        debug_assert!(had_deadline, "each waiting request has a deadline");
         Some((asker, waiting))
     }
 

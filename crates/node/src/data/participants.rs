@@ -28,7 +28,7 @@ pub(super) fn participants(
     stores: Stores,
 ) -> RequestNodes {
     // Near owners do not come first: concurrent writes through different coordinators become siblings.
-    let order = |owner| store.penalty(cluster, owner);
+    let order = |owner| store.late.penalty(cluster, owner);
     let placement = address.partition.placement;
     if cluster.is_regional(placement) || cluster.is_regional_in_other_ring(placement) {
         return regional_participants(cluster, store, address, options, stores, true, order);
@@ -55,6 +55,7 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
     };
     if options.reads_both_rings {
         for owner in cluster.owners_of_other_rings(partition) {
+            debug_assert!(!who.owners.contains(&owner), "no owner counts twice");
             who.owners.push(owner);
             who.reachable.push(can_take_part(
                 cluster,
@@ -73,12 +74,12 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
 /// All owners, wherever they are.
 pub(super) fn all_owners(cluster: &Cluster, store: &Store, address: &Address) -> RequestNodes {
     in_order(cluster, store, address, Mode::Sloppy, Stores::Nothing, |owner| {
-        store.penalty(cluster, owner)
+        store.late.penalty(cluster, owner)
     })
 }
 
 pub(super) fn reading_order(cluster: &Cluster, store: &Store, owner: NodeId) -> (Penalty, Distance) {
-    (store.penalty(cluster, owner), cluster.distance_to(owner))
+    (store.late.penalty(cluster, owner), cluster.distance_to(owner))
 }
 
 /// Whether an owner can take part in a request now.
@@ -207,6 +208,8 @@ impl RequestNodes {
     }
 
     pub(super) fn as_participants(&self) -> Participants<'_> {
+        debug_assert_eq!(self.owners.len(), self.reachable.len(), "one flag for each owner");
+        debug_assert!(!self.fallbacks.contains(&self.me), "no node counts twice");
         Participants {
             me: self.me,
             owners: &self.owners,

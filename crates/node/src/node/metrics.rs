@@ -163,7 +163,7 @@ pub struct Usage {
 }
 
 pub(super) fn usage(node: &Node) -> Usage {
-    let waiting = node.store.replica().hint_summary();
+    let waiting = node.store.replica().hints().summary();
     let load = node.data.requests.load();
     Usage {
         serves: node.store.readiness(&node.cluster).is_ok(),
@@ -176,8 +176,8 @@ pub(super) fn usage(node: &Node) -> Usage {
         hints: waiting.values().map(|waiting| waiting.hints).sum(),
         largest_hint_bytes: waiting.values().map(|waiting| waiting.bytes).max().unwrap_or(0),
         partitions_recovering: node.store.recovering(&node.cluster).len(),
-        partitions_unconfirmed: node.store.count_unconfirmed(&node.cluster),
-        log_entries: node.store.replica().log_entries(),
+        partitions_unconfirmed: node.store.confirmation.count_unconfirmed(&node.cluster),
+        log_entries: node.store.replica().log().index().entries(),
         waiting_feeds: node.data.feeds.waiting(),
         ring_change: node
             .cluster
@@ -217,7 +217,7 @@ impl MetricsSnapshot {
             gauges: gauges(node),
             peers: peers(node),
             consumers: consumer_views(&node.cluster, &node.catalog, &node.store),
-            regions: node.store.region_views(&node.cluster),
+            regions: node.store.region_lags.views(&node.cluster),
         }
     }
 
@@ -259,8 +259,8 @@ impl MetricsSnapshot {
 
 fn gauges(node: &Node) -> Gauges {
     let usage = usage(node);
-    let waiting = node.store.replica().hint_summary();
-    let stored = node.store.replica().stored_size();
+    let waiting = node.store.replica().hints().summary();
+    let stored = node.store.replica().engine().stored();
     // Nodes that were removed and are stopping, or have stopped, are no trouble.
     let has_left = |member: &MemberState<'_>| {
         let id = member.record.member.id();
@@ -326,14 +326,15 @@ fn count_under_replicated(cluster: &Cluster, store: &Store) -> u64 {
     let partitions = ring.partitions().ids(ring.usual_placement());
     let lacks_copies = |partition: &PartitionId| {
         let owners = ring.preference_list(*partition).owners;
-        let is_recovering = is_any_recovering && owners.contains(&cluster.me()) && store.is_recovering(*partition);
+        let is_recovering =
+            is_any_recovering && owners.contains(&cluster.me()) && store.replica().is_recovering(*partition);
         is_recovering || owners.iter().any(|owner| unwell.contains(owner))
     };
     partitions.filter(lacks_copies).count() as u64
 }
 
 fn peers(node: &Node) -> Vec<PeerGauges> {
-    let hints = node.store.replica().hint_summary();
+    let hints = node.store.replica().hints().summary();
     let mut peers = node.data.catch_up.lags(&node.cluster, &node.store);
     for owner in hints.keys() {
         peers.entry(*owner).or_default();

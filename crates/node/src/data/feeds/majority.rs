@@ -83,6 +83,7 @@ impl Majorities {
         if planted(Mutant::PointWithoutMajority) {
             return Some(Duration::ZERO);
         }
+        debug_assert_eq!(self.epoch, cluster.epoch(), "probes count only in their epoch");
         let until = self
             .placements
             .get(&placement)?
@@ -92,15 +93,10 @@ impl Majorities {
 
     pub(crate) fn on_probed(&mut self, from: NodeId, request: u64, clocks: Option<Clocks>) {
         for probed in self.placements.values_mut() {
-            if let Some(probe) = probed.probes.remove(&(from, request)) {
+            if let Some(mut probe) = probed.probes.remove(&(from, request)) {
                 if let Some(clocks) = clocks {
-                    probed.probes.insert(
-                        (from, request),
-                        Probe {
-                            state: State::Lacks(clocks),
-                            ..probe
-                        },
-                    );
+                    probe.state = State::Lacks(clocks);
+                    probed.probes.insert((from, request), probe);
                 }
                 return;
             }
@@ -117,15 +113,13 @@ impl Probed {
         for (peer, partitions) in co_owned(cluster, placement) {
             if cluster.is_reachable(peer) {
                 let (epoch, hash) = (cluster.epoch(), hash_of(cx.store, &partitions));
-                cx.outbox.send(
-                    peer,
-                    Message::Probe {
-                        request,
-                        epoch,
-                        placement,
-                        hash,
-                    },
-                );
+                let message = Message::Probe {
+                    request,
+                    epoch,
+                    placement,
+                    hash,
+                };
+                cx.outbox.send(peer, message);
                 self.probes.insert(
                     (peer, request),
                     Probe {
@@ -145,10 +139,10 @@ impl Probed {
             if let State::Lacks(clocks) = &mut probe.state {
                 clocks.retain(|(partition, clock)| !clock.is_subset(replica.clock(*partition)));
                 if clocks.is_empty() {
-                    probe.state = State::Staged(replica.last_batch() + u64::from(replica.staged_bytes() > 0));
+                    probe.state = State::Staged(replica.log().last_batch() + u64::from(replica.staged_bytes() > 0));
                 }
             }
-            let is_logged = matches!(probe.state, State::Staged(batch) if batch < replica.log_end().batch);
+            let is_logged = matches!(probe.state, State::Staged(batch) if batch < replica.log().end().batch);
             if is_logged {
                 let known = self.logged.entry(*peer).or_insert(probe.asked_at);
                 *known = probe.asked_at.max(*known);
@@ -213,7 +207,9 @@ pub(crate) fn on_probe(
 
 /// Whether this node has every write of the partition that it has acknowledged, so that it would count in a strict read.
 fn counts_in_strict_read(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
-    cluster.is_epoch_confirmed() && !store.is_recovering(partition) && store.has_all_acknowledged(cluster, partition)
+    cluster.is_epoch_confirmed()
+        && !store.replica.is_recovering(partition)
+        && store.confirmation.has_all_acknowledged(cluster, partition)
 }
 
 /// The partitions that this node owns together with each peer.
@@ -234,6 +230,8 @@ fn co_owned(cluster: &Cluster, placement: Placement) -> BTreeMap<NodeId, Vec<Par
 }
 
 fn hash_of(store: &Store, partitions: &[PartitionId]) -> u64 {
-    let hashes = partitions.iter().map(|partition| store.replica.clock_hash(*partition));
+    let hashes = partitions
+        .iter()
+        .map(|partition| store.replica.clocks().hash(*partition));
     hashes.fold(0, |all, one| xxh3_64_with_seed(&one.to_le_bytes(), all))
 }

@@ -21,6 +21,7 @@ use annulus_causality::{CausalContext, Instant};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, PartitionClock, SUB_RANGES, Want};
 use annulus_ring::{NodeId, PartitionId, PartitionMap, Partitions, Placement};
+use annulus_storage::stream;
 
 use self::covers::Covers;
 use self::cross_region::{MAX_QUEUED, Window};
@@ -32,7 +33,7 @@ use crate::data::Context;
 use crate::data::replication::closing::adopt_closed;
 use crate::data::replication::pace::Pace;
 use crate::data::store::Store;
-use crate::data::store::damage::Cause;
+use crate::data::store::confirmation::Cause;
 use crate::data::store::fetches::Readahead;
 use crate::data::store::heard::Heard;
 use crate::outbox::Outbox;
@@ -252,11 +253,12 @@ impl CatchUp {
     /// Requests partitions again that became unconfirmed or lost data. Answers to earlier requests are ignored, because they
     /// bring only what was missing when the request was sent.
     pub(crate) fn restart_recoveries(&mut self, cluster: &Cluster, store: &mut Store) {
-        if store.recovery.begun.is_empty() {
+        let restarts = store.confirmation.take_restarts();
+        if restarts.is_empty() {
             return;
         }
         let now = cluster.now();
-        for (partition, cause) in std::mem::take(&mut store.recovery.begun) {
+        for (partition, cause) in restarts {
             self.restart_requests(partition, now);
             if cause == Cause::Damage {
                 self.streams.remove(&partition);
@@ -342,9 +344,10 @@ impl CatchUp {
         let mut bytes = 0;
         let co_owner = self.peers.entry(to).or_default();
         for partition in partitions {
+            debug_assert!(self.shared.contains(to, partition), "only co-owners get a clock");
             let clock = store.replica.clock(partition).clone();
             let contents = store.replica.contents_hash(partition);
-            let state = state_hash(store.replica.clock_hash(partition), contents);
+            let state = state_hash(store.replica.clocks().hash(partition), contents);
             co_owner.sent_states.insert(partition, state);
             bytes += 24 + 24 * clock.spans().count();
             clocks.push(PartitionClock {
@@ -401,7 +404,7 @@ impl CatchUp {
             }
         }
         if !self.streams.contains_key(&partition) {
-            store.replica.abandon_stream(partition);
+            stream::abandon(&mut store.replica, partition);
         }
         store.record_caught_up(cluster, peer, partition);
     }
@@ -480,6 +483,7 @@ impl CatchUp {
         partition: PartitionId,
         clock: CausalContext,
     ) {
+        debug_assert!(self.shared.contains(peer, partition), "only co-owners' clocks count");
         let is_behind = !clock.is_subset(store.replica.clock(partition));
         let due = self.due_from(peer, cluster.now());
         let co_owner = self.peers.entry(peer).or_default();
@@ -511,11 +515,11 @@ impl CatchUp {
     /// Removes from the log the dots that every owner has.
     fn release_log(&mut self, cluster: &Cluster, store: &mut Store, partition: PartitionId) {
         // This is called for every partition once a second. Usually nothing has changed since the last time.
-        let log = store.replica.log_length(partition);
+        let log = store.replica.log().index().length(partition);
         if log == 0 {
             return;
         }
-        let state = store.replica.clock_hash(partition);
+        let state = store.replica.clocks().hash(partition);
         if self.released.get(partition) == Some(&(state, log)) {
             return;
         }
@@ -529,8 +533,9 @@ impl CatchUp {
             }
         }
         let everywhere = clock.difference(&lacking);
-        store.replica.release_log(partition, &everywhere);
-        let left = store.replica.log_length(partition);
+        store.replica.log_mut().release(partition, &everywhere);
+        let left = store.replica.log().index().length(partition);
+        debug_assert!(left <= log, "a release adds no entry");
         self.released.insert(partition, (state, left));
     }
 }

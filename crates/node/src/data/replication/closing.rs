@@ -198,7 +198,8 @@ impl Closing {
         let is_own = ballot == self.id;
         match step {
             ClosingStep::Freeze => {
-                if cx.store.freeze(cluster, cx.outbox, from, below) && requests.is_free_of(cx.store, from, below) {
+                if cx.store.frozen.freeze(cluster, cx.outbox, from, below) && requests.is_free_of(cx.store, from, below)
+                {
                     self.send(cx, requests, from, ballot, ClosingStep::Free);
                 }
             }
@@ -213,10 +214,10 @@ impl Closing {
                     && is_frozen
                     && is_complete
                     && cluster.is_incarnation_safe()
-                    && cx.store.try_allow_closing(cluster, cx.catalog)
+                    && cx.store.losses_mut().try_allow_closing(cluster, cx.catalog)
                 {
                     // A shelved clock may have a write that the owners have lost, and this node may not know that yet.
-                    cx.store.replica.drop_open_from_shelf(from.0, below);
+                    cx.store.replica.shelf_mut().drop_open(from.0, below);
                     // A recovering partition is left out of the count, and no later ballot may come for it.
                     cx.store.end_lone_recoveries(cluster);
                     let dots = dots_before(cluster, cx.store, from, below);
@@ -225,7 +226,7 @@ impl Closing {
                 }
             }
             ClosingStep::Close { partitions } => {
-                if cx.store.freeze(cluster, cx.outbox, from, below) && cx.store.losses.pending.is_none() {
+                if cx.store.frozen.freeze(cluster, cx.outbox, from, below) && !cx.store.losses.has_pending() {
                     close(cx, from, below, partitions);
                 }
             }
@@ -303,6 +304,7 @@ impl Closing {
     /// ballot.
     fn decide(&mut self, cx: &mut Context<'_>, requests: &Requests, hashes: &Hashes, asked: BTreeSet<NodeId>) {
         let cluster = cx.cluster;
+        debug_assert!(asked.contains(&cluster.me()), "a node counts in its own ballot");
         if hashes.is_empty() {
             self.ballot = Ballot::Over {
                 epoch: cluster.epoch(),
@@ -353,7 +355,7 @@ impl Requests {
             .matching(|task| !task.dots().before(node.0, below).is_empty());
         // Any hint counts, because its dots could only be checked by reading it from disk. With all members up, hints are
         // delivered soon.
-        store.replica.hint_summary().is_empty() && bringing.next().is_none()
+        store.replica.hints().is_empty() && bringing.next().is_none()
     }
 }
 
@@ -374,7 +376,7 @@ fn count_step(cluster: &Cluster) -> ClosingStep {
 /// Hashes of the dots of these incarnations, for each partition in which they are not closed.
 fn dots_before(cluster: &Cluster, store: &Store, node: NodeId, below: u64) -> Vec<PartitionDots> {
     let closed = CausalContext::closed_below(node.0, below);
-    let open = store.replica.partitions().filter_map(|partition| {
+    let open = store.replica.clocks().partitions().filter_map(|partition| {
         let dots = store.replica.clock(partition).before(node.0, below);
         let is_open = !dots.is_empty() && dots != closed;
         (is_open && store.has_complete_clock(cluster, partition)).then(|| PartitionDots {
@@ -386,6 +388,7 @@ fn dots_before(cluster: &Cluster, store: &Store, node: NodeId, below: u64) -> Ve
 }
 
 fn close(cx: &mut Context<'_>, node: NodeId, below: u64, partitions: Vec<PartitionId>) {
+    debug_assert!(cx.store.frozen.covers(node, below), "freezing comes before closing");
     let closed = CausalContext::closed_below(node.0, below);
     for partition in partitions {
         // An unconfirmed partition may have lost writes since it was counted. It gets the closed span from a co-owner's
@@ -411,6 +414,7 @@ pub(super) fn adopt_closed(
     let is_equal = store.replica.contents_hash(partition) == contents || planted(Mutant::ClosedWithoutRegion);
     if is_equal && store.has_complete_clock(cluster, partition) && theirs.spans().any(|span| span.is_closed()) {
         let closed = closed_and_finished(cluster, theirs);
+        debug_assert!(!closes_too_much(cluster, &closed), "a running incarnation stays open");
         store.replica.close(partition, &closed);
     }
 }

@@ -13,15 +13,15 @@ use annulus_coordinator::{LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 use annulus_sorting::Gather as _;
-use annulus_storage::{Deletion, EngineError};
+use annulus_storage::{Deletion, EngineError, deleted};
 use bytes::Bytes;
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::{consumer_prefix, source_origins};
-use crate::cluster::disk_space::Stores;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::data::store::fetches::{LOOK_FOR_FETCHES, Readahead, Stage};
+use crate::data::store::history::batch_read_by;
 
 /// Keys that a round looks at, and the pause after it: some 10,000 per second.
 const MAX_LOOKS: usize = 512;
@@ -92,7 +92,8 @@ impl Cutoff {
 impl Forgetting {
     pub(crate) fn next_deadline(&self, store: &Store, catalog: &Catalog) -> Option<Instant> {
         // A cluster that is only a source has such records only after a loss.
-        let may_have_records = catalog.links().has_had_any() || (store.has_had_followers() && store.losses().last > 0);
+        let may_have_records =
+            catalog.links().has_had_any() || (store.losses.has_had_followers() && store.losses().last > 0);
         may_have_records.then_some(self.next_round)
     }
 
@@ -102,21 +103,15 @@ impl Forgetting {
         if self.next_deadline(cx.store, cx.catalog).is_none_or(|at| at > now) {
             return;
         }
-        if cx
-            .store
-            .readiness(cluster)
-            .and_then(|()| cx.store.check_disk_space(cluster, Stores::Nothing))
-            .is_err()
-            || !cluster.time().is_known()
-        {
+        if cx.store.check_may_delete(cluster).is_err() || !cluster.time().is_known() {
             self.next_round = now + Duration::from_secs(1);
             return;
         }
         let needed = |store: &Store, stage| match stage {
-            Stage::Names => store.replica.fetch_index(&self.from, MAX_LOOKS),
+            Stage::Names => store.replica.disk().fetch_index(&self.from, MAX_LOOKS),
             Stage::Objects => {
-                let page = store.replica.deleted_keys(&self.from, MAX_LOOKS).unwrap_or_default();
-                store.replica.fetch_keys(page.addresses, usize::MAX)
+                let page = deleted::keys(&store.replica, &self.from, MAX_LOOKS).unwrap_or_default();
+                store.replica.disk().fetch_keys(page.addresses, usize::MAX)
             }
         };
         if self.earlier.is_some() && !self.readahead.is_done(cluster, cx.store, cx.outbox, needed) {
@@ -143,7 +138,7 @@ impl Forgetting {
 
 /// Returns where to go on.
 fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Result<Option<Bytes>, EngineError> {
-    let page = cx.store.replica.deleted_keys(from, MAX_LOOKS)?;
+    let page = deleted::keys(&cx.store.replica, from, MAX_LOOKS)?;
     // With many buckets, the present cutoffs take long to find. Most rounds meet no deleted key, and need none.
     if page.addresses.is_empty() {
         return Ok(page.next);
@@ -158,7 +153,7 @@ fn forget_deleted(cx: &mut Context<'_>, from: &[u8], earlier: &Cutoffs) -> Resul
                 && now.wall_ms > earlier.unlinked.wall_ms;
             !is_confirmed && !planted(Mutant::DeleteForgottenEarly)
         };
-        cx.outbox.counters.deletes_forgotten += u64::from(cx.store.replica.forget_deleted(address, is_needed)?);
+        cx.outbox.counters.deletes_forgotten += u64::from(deleted::forget(&mut cx.store.replica, address, is_needed)?);
     }
     Ok(page.next)
 }
@@ -190,9 +185,9 @@ fn cutoff(cx: &Context<'_>, bucket: &Bucket) -> Cutoff {
     for (_, follower) in cx.catalog.followers(bucket) {
         cutoff.batch = cutoff
             .batch
-            .min(cx.store.batch_read_by(cx.cluster, follower).unwrap_or(0));
+            .min(batch_read_by(&cx.store.witness, cx.cluster, follower).unwrap_or(0));
     }
-    if cx.store.has_unchecked_loss(cx.cluster, cx.catalog, bucket) {
+    if cx.store.losses.has_unchecked(cx.cluster, cx.catalog, bucket) {
         // A repair may yet bring what was deleted.
         cutoff.batch = 0;
     }

@@ -89,8 +89,7 @@ impl Requests {
             .missed
             .into_iter()
             .fold(write.delta.object.clone(), Object::join);
-        cx.store
-            .observe(cx.cluster, all.versions().iter().map(|(_, version)| version));
+        cx.store.stamps.observe_object(cx.cluster, &all);
         let latest = all.versions().iter().map(|(_, version)| version.modified).max();
         let context = match hearing.promise {
             Promise::IsSeen => {
@@ -150,7 +149,7 @@ impl Requests {
         mut request: KeyRequest,
         (missed, latest): (String, Timestamp),
     ) {
-        cx.store.observe_stamp(cx.cluster, latest);
+        _ = cx.store.stamps.observe(cx.cluster, latest);
         if let Operation::Write { token, .. } = &mut request.operation {
             *token = Some(missed);
         }

@@ -150,7 +150,7 @@ impl Behaviour for Task<ForwardWork> {
         let work = &self.work;
         if cx.cluster.now() < self.deadline {
             cx.outbox.counters.failovers += u64::from(!work.candidates.is_empty());
-            cx.store.note_late(cx.cluster, work.attempts.last_pending().into_iter());
+            cx.store.late.add(cx.cluster, work.attempts.last_pending().into_iter());
             return data.requests.forward_to_next(cx, self);
         }
         let failure = timed_out(work.required, 0, work.outcome());
@@ -201,6 +201,7 @@ impl Requests {
             counted,
             deadline,
         } = forward;
+        debug_assert!(identity.is_none() || request.operation.writes(), "a read has no dot");
         candidates.reverse();
         let work = ForwardWork {
             declared: cx.catalog.declared_version(&request.bucket),
@@ -241,6 +242,8 @@ impl Requests {
             return self.tasks.keep(task);
         };
         index.map(|index| work.candidates.remove(index));
+        let was_asked = || work.attempts.have_lost(next) || work.attempts.awaits(next);
+        debug_assert!(!may_only_ask_again || was_asked(), "an operation is begun once");
         let attempt = work.attempts.add(next);
         if next == cluster.me() {
             let request = work.request.clone();
@@ -387,8 +390,9 @@ impl Requests {
         coordinator: NodeId,
         latest: Timestamp,
     ) {
-        let can_follow = cx.store.clock.observe(cx.cluster.wall_millis(), latest).is_ok();
+        let can_follow = cx.store.stamps.observe(cx.cluster, latest).is_ok();
         let work = &mut task.work;
+        debug_assert!(work.deletes() || work.attempts.are_resolved(), "a value has one dot");
         if work.deletes() && !can_follow {
             let failure = work.unreachable();
             return self.end_forward(cx, task, Err(failure));
@@ -443,7 +447,9 @@ impl Requests {
         }
         if let Ok(Answer::Found(found)) = &reply {
             // The client's next write through this node must be later than what it is shown.
-            cx.store.observe(cx.cluster, &found.versions);
+            for version in &found.versions {
+                _ = cx.store.stamps.observe(cx.cluster, version.modified);
+            }
         }
         match reply {
             Err(Failure::Contended { token, latest }) if !work.request.operation.is_conditional() => {

@@ -90,6 +90,7 @@ impl Behaviour for Task<ListWork> {
                 requests.reply(cx, self.requester, Err(Failure::NotReady { reason }));
             }
             Ok(Answer::Found(found)) => {
+                debug_assert!(work.reading > 0, "each disputed key is answered once");
                 work.reading = work.reading.saturating_sub(1);
                 if let Some((_, listed)) = work.keys.get_mut(place) {
                     *listed = Some(!found.versions.is_empty());
@@ -279,7 +280,7 @@ fn peer_list(cx: &Context<'_>, id: TaskId, to: NodeId, work: &ListWork, options:
 pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) {
     let mode = if page.is_strict { Mode::Strict } else { Mode::Sloppy };
     let placement = cx.catalog.bucket_config(cx.cluster, &page.bucket).placement;
-    let result = if !cx.store.admit_peer_request(cx.cluster, cx.outbox, page.deadline) {
+    let result = if !cx.admit_peer_request(page.deadline) {
         Err(Refusal::Expired)
     } else if placement.number() != page.placement.number() || cx.catalog.seal_of(&page.bucket) != page.seal {
         cx.catalog.send_metadata(cx.outbox, from);
@@ -306,13 +307,16 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
     if mode == Mode::Strict && !cluster.is_epoch_confirmed() {
         return false;
     }
+    let confirmation = &store.confirmation;
     let is_confirmed = |partition: PartitionId| {
-        let is_near_enough = || store.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
-        store.has_all_acknowledged(cluster, partition) || cluster.is_regional(partition.placement) && is_near_enough()
+        let is_near_enough = || confirmation.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
+        confirmation.has_all_acknowledged(cluster, partition)
+            || cluster.is_regional(partition.placement) && is_near_enough()
     };
-    let is_complete = |partition| !store.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
+    let is_complete =
+        |partition| !store.replica.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
-    (!store.replica.is_any_recovering() && store.confirmation.is_complete())
+    (!store.replica.is_any_recovering() && confirmation.is_complete())
         || cluster
             .partitions_where(|partition| {
                 partition.placement == placement && cluster.owns(partition) && !is_complete(partition)
@@ -323,7 +327,7 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
 /// Whether this node has all keys of a partition. Others are left out of its listings: it is copying the partition, or has
 /// handed it over and not deleted it yet.
 fn lists(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
-    cluster.holds(partition) && !store.is_recovering(partition)
+    cluster.holds(partition) && !store.replica.is_recovering(partition)
 }
 
 fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
@@ -345,7 +349,7 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
     };
     match listed {
         Ok(mut page) => {
-            if (cx.store.has_leftovers || cluster.is_ring_changing()) && cx.store.replica.hint_summary().is_empty() {
+            if (cx.store.has_leftovers || cluster.is_ring_changing()) && cx.store.replica.hints().is_empty() {
                 let partition_of = |key: &Key| cluster.address(bucket, key, placement).map(|address| address.partition);
                 page.keys
                     .retain(|key| partition_of(key).is_ok_and(|partition| lists(cluster, cx.store, partition)));
@@ -354,8 +358,7 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
         }
         Err(error) => {
             if let EngineError::Damaged { key, .. } = &error {
-                cx.store
-                    .on_damaged_index(cluster, cx.catalog, cx.outbox, bucket, key, &error);
+                cx.on_damaged_index(bucket, key, &error);
             }
             Err(error.to_string())
         }
@@ -481,6 +484,7 @@ fn cover(
 
 /// Merges the parts into the page's possible keys. Returns those that must be read, because some of the asked owners lack them.
 fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
+    debug_assert!(work.keys.is_empty(), "the parts of a page are merged once");
     let parts = std::mem::take(&mut work.parts);
     let placement = cx.catalog.bucket_config(cx.cluster, &work.request.bucket).placement;
     work.cut = parts.values().filter_map(|(_, resume)| resume.clone()).min();
@@ -520,6 +524,7 @@ fn merge_parts(cx: &Context<'_>, work: &mut ListWork) -> Vec<(usize, Key)> {
 }
 
 fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
+    debug_assert_eq!(work.reading, 0, "a page waits for its disputed keys");
     let limit = work.request.limit;
     let mut listed = std::mem::take(&mut work.keys).into_iter();
     let keys: Vec<Key> = listed
@@ -528,6 +533,7 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
         .map(|(key, _)| key)
         .take(limit)
         .collect();
+    debug_assert!(keys.is_sorted(), "a page is in the order of keys");
     // The next page starts at the first key that did not fit, or else where the parts stopped.
     let next = listed
         .next()
@@ -572,6 +578,7 @@ pub(crate) fn set_cover(
                 .max_by_key(|(node, partitions)| worth(**node, gain(partitions)))
                 .map(|(&node, _)| node)
         });
+        debug_assert!(best.is_some(), "the nodes together cover all needs");
         let Some(best) = best else { break };
         for index in covers.remove(&best).unwrap_or_default() {
             needs[index as usize] = needs[index as usize].saturating_sub(1);

@@ -6,7 +6,7 @@ use annulus_causality::{
     Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
 };
 use annulus_coordinator::{Answer, Counted, Failure};
-use annulus_protocol::{Delta, DeltaKind, MAX_SIBLINGS_BYTES};
+use annulus_protocol::{DeltaKind, MAX_SIBLINGS_BYTES};
 use annulus_ring::Address;
 
 use crate::catalog::origins::origin;
@@ -51,7 +51,7 @@ impl Requests {
         // After a loss, only other owners may know that a client has deleted what the export brings back.
         let may_be_deleted = || {
             cx.catalog.links().check_no_standby(&address.bucket).is_ok()
-                && cx.store.has_unchecked_loss(cluster, cx.catalog, &address.bucket)
+                && cx.store.losses.has_unchecked(cluster, cx.catalog, &address.bucket)
         };
         // Other owners may have the original of a counter that arrives as a copy, or the other way round.
         let is_counter = options.policy == ConflictPolicy::Counter;
@@ -87,7 +87,7 @@ impl Requests {
             origin: own,
             policy: options.policy,
             wall_ms: cluster.wall_millis(),
-            before_loss_ms: cx.store.before_loss_ms(cluster, Loss::Possible),
+            before_loss_ms: cx.store.losses.before_loss_ms(cluster, Loss::Possible),
         };
         let admitted = match known.admit(merge.export, &caution, receiver) {
             Ok(admitted) => admitted,
@@ -100,8 +100,7 @@ impl Requests {
         let actor = cluster.actor();
         let Merge { object, dots, effect } =
             known.merge(own, admitted, || cx.store.replica.next_dot(address.partition, actor));
-        cx.store
-            .observe(cluster, object.versions().iter().map(|(_, version)| version));
+        cx.store.stamps.observe_object(cluster, &object);
         let effect = match effect {
             MergeEffect::Applied | MergeEffect::Concurrent if brings_copy && caution.has_other_links => {
                 MergeEffect::CopyAdded
@@ -112,16 +111,10 @@ impl Requests {
         };
         // What a repair decides is news even to the cluster that the key came from.
         let is_repaired = caution.keep.is_some() && effect != MergeEffect::Known;
-        let delta = Delta {
-            at: cx.store.wire(cluster, &address),
-            dots,
-            object,
-            kind: if is_repaired {
-                DeltaKind::Write
-            } else {
-                DeltaKind::Merge
-            },
-        };
+        let mut delta = cx.store.delta(cluster, &address, dots, object);
+        if !is_repaired {
+            delta.kind = DeltaKind::Merge;
+        }
         let write = PreparedWrite {
             covers: Default::default(),
             promise: None,

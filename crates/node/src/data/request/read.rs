@@ -8,7 +8,7 @@ use annulus_coordinator::{
     ReadVerdict, Reply, Spread,
 };
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{Asks, Delta, DeltaKind, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
+use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
 
 use crate::cluster::Cluster;
@@ -89,7 +89,7 @@ impl Behaviour for Task<ReadWork> {
             work.round.ask_again(&who.as_participants(), local, &mut steps);
             cx.outbox.counters.session_rounds += 1;
         } else {
-            cx.store.note_late(cx.cluster, work.round.awaited());
+            cx.store.late.add(cx.cluster, work.round.awaited());
             work.round.on_slow(&mut steps);
         }
         work.was_slow = true;
@@ -239,6 +239,7 @@ impl Requests {
             seen,
             then,
         } = read;
+        debug_assert!(options.least <= options.r, "a read asks as many as its session needs");
         let who = readers(cx, &address, &options);
         let known = known_here(cx, &address, &who);
         // A read before a write is not refused: an earlier attempt may have stored that write.
@@ -248,14 +249,9 @@ impl Requests {
             Err(failure) => return self.reply(cx, requester, Err(failure)),
         };
         let required = required_near(cluster, cluster.me(), address.partition, &options);
-        let (local, unconfirmed) = if cx
-            .store
-            .counts_in_read(cluster, address.partition, required, options.reads)
-        {
-            (known, None)
-        } else {
-            (None, known)
-        };
+        let confirmation = &cx.store.confirmation;
+        let counts = confirmation.counts_in_read(cluster, address.partition, required, options.reads);
+        let (local, unconfirmed) = if counts { (known, None) } else { (None, known) };
         let mut steps = Vec::new();
         let mut round = ReadRound::start(
             &who.as_participants(),
@@ -336,6 +332,7 @@ impl Requests {
             }
         }
         if work.round.is_over() && verdict != ReadVerdict::Behind {
+            debug_assert!(task.replied, "a read is answered before it ends");
             let stale = work.round.stale();
             if !stale.is_empty() {
                 let (address, merged) = (work.address.clone(), work.round.merged().clone());
@@ -359,6 +356,7 @@ impl Requests {
     }
 
     fn finish_read(&mut self, cx: &mut Context<'_>, requester: Requester, work: &mut ReadWork, verdict: ReadVerdict) {
+        debug_assert_ne!(verdict, ReadVerdict::Behind, "a session waits for what it has seen");
         let answered = work.round.quorum().answered();
         let failure = Failure::QuorumUnreachable {
             required: work.options.r,
@@ -413,7 +411,7 @@ impl Requests {
         let known = if cluster.holds(address.partition) {
             cx.store.read_stored(&address)
         } else {
-            cx.store.replica.hinted(&address)
+            cx.store.replica.hints().joined(&address)
         };
         let current = match known {
             Ok(local) => local.join(merged.clone()),
@@ -502,14 +500,13 @@ impl Requests {
 /// What this node knows of the key as an owner. `None` if it is no owner, is recovering, or the record is damaged.
 fn known_here(cx: &mut Context<'_>, address: &Address, who: &RequestNodes) -> Option<Object> {
     let is_owner = who.owners.contains(&who.me) || cx.cluster.owns(address.partition);
-    if !is_owner || cx.store.is_recovering(address.partition) {
+    if !is_owner || cx.store.replica.is_recovering(address.partition) {
         return None;
     }
     match cx.store.read_stored(address) {
         Ok(object) => Some(object),
         Err(error) => {
-            cx.store
-                .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error);
+            cx.on_damaged_record(address.partition, &error);
             None
         }
     }
@@ -524,6 +521,7 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
             ReadStep::AskWhole { owner } => (owner, Omit::Nothing),
             ReadStep::AskHints { fallback } => (fallback, Omit::Nothing),
         };
+        debug_assert_ne!(to, cluster.me(), "a coordinator reads its own copy directly");
         let r = required_near(cluster, to, work.address.partition, &work.options);
         let asks = match work.options.reads {
             _ if matches!(step, ReadStep::AskHints { .. }) => Asks::Hints,
@@ -581,19 +579,12 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
     let stores = Stores::in_delta(&merged);
     stale.retain(|owner| cluster.has_disk_space(*owner, stores));
     let dots = merged.dots().collect();
-    let delta = Arc::new(Delta {
-        at: cx.store.wire(cluster, address),
-        dots,
-        object: merged,
-        kind: DeltaKind::Write,
-    });
+    let delta = Arc::new(cx.store.delta(cluster, address, dots, merged));
     cx.outbox.counters.read_repairs += stale.len() as u64;
     if stale.contains(&cluster.me()) {
         // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
         // owner meanwhile, there is nothing to repair.
-        let _ = cx
-            .store
-            .apply(cluster, cx.outbox, address, delta.object.clone(), &delta.dots);
+        let _ = cx.apply(address, delta.object.clone(), &delta.dots);
     }
     send_unasked(cluster, cx.outbox, stale, &delta);
 }

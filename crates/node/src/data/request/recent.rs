@@ -18,7 +18,7 @@ pub(super) enum Recent {
 #[derive(Debug, Default)]
 pub(super) struct RecentForwards {
     /// `None` while the request runs.
-    requests: BTreeMap<RequestId, Option<Place>>,
+    requests: BTreeMap<RequestId, Option<ReplySpan>>,
     /// The finished requests, oldest first, each with the length of its reply.
     done: VecDeque<(RequestId, usize)>,
     /// Their encoded replies, in the same order. Few are ever read, and an allocation for each would scatter the memory of all requests.
@@ -34,25 +34,26 @@ pub(super) struct RecentForwards {
 
 /// Where a reply is among the bytes of all replies, including the forgotten ones.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct ReplySpan {
     start: u64,
     length: usize,
 }
 
 impl RecentForwards {
     pub(super) fn begin(&mut self, id: RequestId) {
-        self.requests.insert(id, None);
+        let earlier = self.requests.insert(id, None);
+        debug_assert!(earlier.is_none(), "a forwarded request is begun once");
     }
 
     /// Does nothing unless the request is running.
     pub(super) fn finish(&mut self, id: RequestId, reply: &Reply) {
-        let Some(place @ None) = self.requests.get_mut(&id) else {
+        let Some(span @ None) = self.requests.get_mut(&id) else {
             return;
         };
         self.encoded.clear();
         encode_reply(reply, &mut self.encoded);
         let (start, length) = (self.forgotten_bytes + self.replies.len() as u64, self.encoded.len());
-        *place = Some(Place { start, length });
+        *span = Some(ReplySpan { start, length });
         if self.done.len() == MAX_REMEMBERED {
             self.forget_oldest();
         }
@@ -64,7 +65,8 @@ impl RecentForwards {
         let Some((id, length)) = self.done.pop_front() else {
             return;
         };
-        self.requests.remove(&id);
+        let start = self.requests.remove(&id).flatten().map(|span| span.start);
+        debug_assert_eq!(start, Some(self.forgotten_bytes), "replies are forgotten in order");
         self.replies.drain(..length);
         self.forgotten_bytes += length as u64;
         if self.replies.capacity() / 4 > self.replies.len() {
@@ -74,18 +76,19 @@ impl RecentForwards {
 
     /// `None` if the request was not begun here, or is forgotten.
     pub(super) fn get(&self, id: RequestId) -> Option<Recent> {
-        let reply = self.requests.get(&id)?.and_then(|place| self.reply_at(place));
+        let reply = self.requests.get(&id)?.and_then(|span| self.reply_at(span));
         Some(reply.map_or(Recent::Running, Recent::Done))
     }
 
     /// `None` if no peer could decode the reply either. The request then counts as running, so it is still not begun again.
-    fn reply_at(&self, Place { start, length }: Place) -> Option<Reply> {
+    fn reply_at(&self, ReplySpan { start, length }: ReplySpan) -> Option<Reply> {
         let start = (start - self.forgotten_bytes) as usize;
         decode_reply(self.replies.range(start..start + length).copied().collect()).ok()
     }
 
     pub(super) fn refuse(&mut self, id: RequestId, attempt: u32) {
-        self.refused.insert((id, attempt));
+        let is_new = self.refused.insert((id, attempt));
+        debug_assert!(is_new, "a repeated attempt is recognised before this");
         self.refused_in_order.push_back((id, attempt));
         if self.refused_in_order.len() > MAX_REMEMBERED
             && let Some(oldest) = self.refused_in_order.pop_front()

@@ -36,19 +36,20 @@ pub(super) fn put_state(store: &mut Store, group: Group, held: &Held) {
         commit,
         ..
     } = *state;
+    debug_assert!([dropped.index, applied, commit, state.last].is_sorted(), "must load");
     let mut rest = Vec::with_capacity(192);
     for number in [id, term, vote, dropped.term, dropped.index, applied, commit, state.last] {
         put_varint(&mut rest, number);
     }
     put_bytes(&mut rest, &state.config.to_bytes());
-    if let Some(frontier) = store.frontier(group) {
+    if let Some(frontier) = store.frontiers.get(group) {
         frontier.encode(&mut rest);
     }
     let state = GroupState {
         recency: [held.generation, last.term, last.index],
         rest: rest.into(),
     };
-    store.replica.put_group(group, Some(&state));
+    store.replica.disk_mut().put_group(group, Some(&state));
 }
 
 pub(super) fn encode_frontier(frontier: Option<&Frontier>) -> bytes::Bytes {

@@ -56,7 +56,7 @@ impl Groups {
         let founded = cx.cluster.topology().into_iter().flat_map(|topology| topology.groups());
         self.generations = founded.map(|(group, founding)| (*group, founding.generation)).gather();
         if !self.generations.is_empty() {
-            for (group, stored) in cx.store.replica.groups()? {
+            for (group, stored) in cx.store.replica.disk().groups()? {
                 self.load(cx, group, &stored);
             }
         }
@@ -83,17 +83,16 @@ impl Groups {
                     ..Held::new(group, replica, loaded.generation, false)
                 },
             );
-            cx.store
-                .frontiers
-                .applied
-                .extend(loaded.frontier.map(|frontier| (group, frontier)));
+            if let Some(frontier) = loaded.frontier {
+                cx.store.frontiers.set(group, frontier);
+            }
             self.touched.insert(group);
         } else {
-            cx.store.replica.put_group(group, None);
+            cx.store.replica.disk_mut().put_group(group, None);
         }
         sequences
             .skip(kept)
-            .for_each(|sequence| cx.store.replica.delete_entry(group, sequence));
+            .for_each(|sequence| cx.store.replica.disk_mut().delete_entry(group, sequence));
         if is_damaged {
             cx.outbox.counters.damaged += 1;
             let text = format!(
@@ -166,6 +165,7 @@ impl Groups {
             if cluster.holds_group(group) {
                 let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);
                 self.held.entry(group).or_insert_with(empty);
+                debug_assert_eq!(self.held[&group].generation, founding.generation, "old replicas end");
             } else if self.held.contains_key(&group) && !cx.store.is_given_up {
                 self.remove(cx.store, group);
             }
@@ -184,10 +184,10 @@ impl Groups {
             .filter(|_| founder.is_some() && founding.is_repeated);
         for data in unapplied.into_iter().flat_map(|held| held.replica.unapplied()) {
             if let Ok(writes) = Writes::from_bytes(data.clone()) {
-                cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
+                cx.apply_writes(group, writes);
             }
         }
-        let before = cx.store.frontier(group).cloned().unwrap_or_default();
+        let before = cx.store.frontiers.get(group).cloned().unwrap_or_default();
         self.remove(cx.store, group);
         let Some(founder) = founder else { return };
         let frontier = Frontier {
@@ -196,9 +196,10 @@ impl Groups {
             is_inheriting: founding.is_repeated,
             ..Frontier::default()
         };
-        cx.store.frontiers.applied.insert(group, frontier);
+        cx.store.frontiers.set(group, frontier);
         if founding.is_repeated {
-            cx.store.unconfirm_group(cx.cluster, group);
+            let partition = cx.store.partition_of(group);
+            cx.store.confirmation.unconfirm(cx.cluster, partition);
         }
         let state = State::founding(member_of(founder).id, founding.founders.iter().map(member_of).collect());
         let held = Held::starting(
@@ -217,9 +218,9 @@ impl Groups {
         if let Some(held) = self.held.remove(&group) {
             held.sequences
                 .iter()
-                .for_each(|(_, sequence)| store.replica.delete_entry(group, *sequence));
-            store.replica.put_group(group, None);
-            store.frontiers.applied.remove(&group);
+                .for_each(|(_, sequence)| store.replica.disk_mut().delete_entry(group, *sequence));
+            store.replica.disk_mut().put_group(group, None);
+            store.frontiers.remove(group);
         }
     }
 
@@ -244,6 +245,7 @@ impl Groups {
             self.end_leading(group);
             self.end_writers(group);
         }
+        debug_assert!(self.surveys.is_empty(), "a survey ends with its leaders");
         self.held.clear();
     }
 }

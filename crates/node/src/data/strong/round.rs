@@ -72,16 +72,18 @@ fn has_values(envelope: &Envelope) -> bool {
 fn fetch_replaced(cx: &mut Context<'_>, group: Group, envelope: &Envelope) {
     let (replica, now) = (&cx.store.replica, cx.cluster.now());
     if let Step::Append { entries, .. } = &envelope.step
-        && replica.reads_wait()
-        && cx.store.may_fetch(now, Priority::Client)
+        && replica.engine().reads_wait()
+        && cx.store.fetches.has_room(now, Priority::Client)
     {
         let writes = entries.iter().filter(|entry| !entry.is_config);
         let writes = writes.filter_map(|entry| Writes::from_bytes(entry.data.clone()).ok());
         let addresses = writes
             .flat_map(|writes| writes.writes)
             .map(|write| Address::new(write.bucket, write.key, group.placement, replica.layout().partitions()));
-        let fetches = addresses.filter_map(|address| replica.fetch_key(&address)).collect();
-        cx.store.fetch(cx.outbox, now, Priority::Client, fetches);
+        let fetches = addresses
+            .filter_map(|address| replica.disk().fetch_key(&address))
+            .collect();
+        cx.store.fetches.begin(cx.outbox, now, Priority::Client, fetches);
     }
 }
 
@@ -93,7 +95,7 @@ impl Groups {
             return;
         }
         // The entries and votes that were loaded may not be synced yet, so acknowledge nothing before the first sync.
-        if !cx.store.has_synced_start() {
+        if !cx.store.durable.has_synced_start() {
             return;
         }
         for GroupMessage {
@@ -196,9 +198,9 @@ impl Groups {
             let config_epoch = (held.replica.config().epoch, held.replica.config().is_joint());
             let mut ready = held
                 .replica
-                .ready(|| records::encode_frontier(cx.store.frontier(group)));
+                .ready(|| records::encode_frontier(cx.store.frontiers.get(group)));
             if config_epoch != (held.replica.config().epoch, held.replica.config().is_joint()) {
-                held.config_batch = cx.store.replica.last_batch() + 1;
+                held.config_batch = cx.store.replica.log().last_batch() + 1;
             }
             has_changed |= ready.has_changed;
             held.store_entries(cx.store, &mut self.last_sequence, &mut ready);
@@ -232,8 +234,10 @@ impl Groups {
         if has_changed {
             let dropped = held.replica.state().dropped.index;
             while let Some((_, sequence)) = held.sequences.pop_front_if(|(index, _)| *index <= dropped) {
-                cx.store.replica.delete_entry(group, sequence);
+                cx.store.replica.disk_mut().delete_entry(group, sequence);
             }
+            let entries = held.replica.last().index - dropped;
+            debug_assert_eq!(held.sequences.len() as u64, entries, "the whole log is stored");
             records::put_state(cx.store, group, held);
         }
         if held.lead.is_some() && (has_changed || has_read) {
@@ -252,7 +256,7 @@ impl Groups {
                 lead.on_applied(at, &writes, bytes);
                 self.sweep.note(cx.cluster, &writes);
             }
-            cx.store.apply_writes(cx.cluster, cx.outbox, group, writes);
+            cx.apply_writes(group, writes);
         }
         self.answer_writers(group, at);
     }
@@ -285,7 +289,7 @@ impl Held {
         };
         let has_data = || {
             let frontier = Frontier::decode(&mut Reader::new(snapshot.state.clone()));
-            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.has_reached(self.group, &frontier))
+            frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.copy_of(self.group).has_reached(&frontier))
         };
         envelope.to == self.replica.id()
             && self.replica.would_restore(snapshot)
@@ -304,7 +308,7 @@ impl Held {
             .sequences
             .pop_back_if(|(index, _)| first_replaced.is_some_and(|first| first <= *index))
         {
-            store.replica.delete_entry(group, sequence);
+            store.replica.disk_mut().delete_entry(group, sequence);
         }
         if let Some(Ok(frontier)) = ready
             .restored
@@ -314,10 +318,11 @@ impl Held {
             if planted(Mutant::SnapshotWithoutData) {
                 store.replica.assume(group, &frontier);
             }
-            store.frontiers.applied.insert(group, frontier);
+            store.frontiers.set(group, frontier);
         }
         for (index, entry) in ready.appended.drain(..) {
             *last_sequence += 1;
+            debug_assert!(self.sequences.back().is_none_or(|last| last.0 + 1 == index), "no gaps");
             self.sequences.push_back((index, *last_sequence));
             let entry = GroupEntry {
                 index,
@@ -325,10 +330,10 @@ impl Held {
                 is_config: entry.is_config,
                 data: entry.data,
             };
-            store.replica.put_entry(group, *last_sequence, &entry);
+            store.replica.disk_mut().put_entry(group, *last_sequence, &entry);
         }
         if let Some(number) = ready.awaits_sync {
-            store.after_sync(Completion::Logged {
+            store.durable.after_sync(Completion::Logged {
                 group,
                 id: self.replica.id(),
                 number,

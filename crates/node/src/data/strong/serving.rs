@@ -128,6 +128,7 @@ impl Lead {
         let data = writes.to_bytes();
         let bytes = data.len();
         let entry = replica.propose(data)?;
+        debug_assert!(self.proposed_bytes > 0 || self.proposed.is_empty(), "applied writes go");
         self.proposed_bytes += bytes;
         self.has_reign |= !writes.writes.is_empty();
         self.tip = Some(writes.after.clone());
@@ -183,8 +184,8 @@ impl Held {
             !replica.is_handing_over() && (replica.is_established() || planted(Mutant::ServesBeforeOwnTerm))
         });
         let lead = lead.ok_or("the leader of the key is changing; try again")?;
-        let is_exact = cx.store.is_exact(group) || planted(Mutant::IncompleteLeaderServes);
-        let applied = cx.store.frontier(group).filter(|_| is_exact);
+        let is_exact = cx.store.copy_of(group).is_exact() || planted(Mutant::IncompleteLeaderServes);
+        let applied = cx.store.frontiers.get(group).filter(|_| is_exact);
         let applied = applied.ok_or(
             "the leader of the key lacks writes, or has some that its log lacks; `annulus status` shows what to do",
         )?;
@@ -230,6 +231,7 @@ impl Serving<'_> {
 
     /// `remembered` is how the size of the remembered answers changes.
     pub(super) fn propose(&mut self, cx: &Context<'_>, writes: Vec<KeyWrite>, remembered: i64) -> Option<Point> {
+        debug_assert!(!writes.is_empty(), "a reign begins with a write");
         let revision = self.next_revision(cx);
         let before = if self.lead.has_reign {
             self.tip.clone()
@@ -383,7 +385,7 @@ impl Groups {
     fn try_ask(&mut self, cx: &mut Context<'_>, asker: Asker, ask: Ask) -> Result<(), Box<Told>> {
         let (cluster, bucket) = (cx.cluster, ask.wish.bucket());
         cx.store.readiness(cluster).map_err(|failure| later(&failure))?;
-        if !cx.store.admit_peer_request(cluster, cx.outbox, ask.deadline) {
+        if !cx.admit_peer_request(ask.deadline) {
             return Err(later("the request has reached the leader of the key too late"));
         }
         let config = cx.catalog.bucket_config(cluster, bucket);
@@ -474,6 +476,7 @@ impl Groups {
         if planted(Mutant::AnsweredBeforeCommit) {
             return Err(Box::new(told));
         }
+        debug_assert!(held.writers.back().is_none_or(|last| last.entry < entry), "in order");
         held.writers.push_back(Waiter {
             asker,
             deadline,
@@ -579,10 +582,11 @@ impl Groups {
 
 impl Survey {
     fn answer(&self, cx: &mut Context<'_>) -> Told {
+        debug_assert!(self.groups.is_sorted(), "the search needs sorted groups");
         if !self
             .groups
             .iter()
-            .all(|group| cx.store.is_exact(*group) || planted(Mutant::IncompleteLeaderServes))
+            .all(|group| cx.store.copy_of(*group).is_exact() || planted(Mutant::IncompleteLeaderServes))
         {
             return *later("the leaders of some keys are changing; try again");
         }
@@ -609,8 +613,7 @@ impl Survey {
             }
             Err(error) => {
                 if let EngineError::Damaged { key, .. } = &error {
-                    cx.store
-                        .on_damaged_index(cx.cluster, cx.catalog, cx.outbox, &page.bucket, key, &error);
+                    cx.on_damaged_index(&page.bucket, key, &error);
                 }
                 *later(error)
             }
@@ -622,7 +625,7 @@ fn dots_of(store: &Store, groups: &[Group]) -> CausalContext {
     let mut dots = CausalContext::new();
     for (group, frontier) in groups
         .iter()
-        .filter_map(|group| Some((*group, store.frontier(*group)?)))
+        .filter_map(|group| Some((*group, store.frontiers.get(*group)?)))
     {
         dots.union(&frontier.dots(group));
     }
@@ -638,16 +641,14 @@ fn read_applied(cx: &mut Context<'_>, placement: Placement, bucket: &Bucket, key
     );
     match cx.store.replica.read(&address) {
         Ok(object) => Ok(object.latest_with_dot().cloned()),
-        Err(error) => Err(cx
-            .store
-            .on_damaged_record(cx.cluster, cx.outbox, address.partition, &error)),
+        Err(error) => Err(cx.on_damaged_record(address.partition, &error)),
     }
 }
 
 /// What this copy has. Without a majority nobody deletes expired values, so it hides those that any leader would have deleted by now.
 fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key: &Key) -> Told {
     let group = Group::of(config.placement, bucket, key);
-    if !cx.cluster.holds_group(group) || !cx.store.is_complete(group) {
+    if !cx.cluster.holds_group(group) || !cx.store.copy_of(group).is_complete() {
         return *later("the copies of the key that can be reached are not complete yet; try again");
     }
     let cluster = cx.cluster;

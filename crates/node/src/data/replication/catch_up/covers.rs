@@ -26,7 +26,7 @@ struct Cover {
 impl Cover {
     fn now(store: &Store, place: Place) -> Cover {
         let staged = u64::from(store.replica.staged_bytes() > 0);
-        let since = store.replica.last_batch() + staged;
+        let since = store.replica.log().last_batch() + staged;
         Cover { place, since }
     }
 }
@@ -70,6 +70,7 @@ impl Covers {
 
     /// The same for many partitions, in ascending order. This runs for all partitions each second, so it avoids a search for each.
     pub(super) fn cover_all(&mut self, store: &Store, partitions: &[PartitionId]) {
+        debug_assert!(partitions.is_sorted(), "one pass must meet all partitions");
         let (Some(place), Some(first)) = (self.end, partitions.first()) else {
             return;
         };

@@ -18,6 +18,8 @@ pub(crate) struct Witness {
     last_batches: BTreeMap<u64, u64>,
     /// This node reports nothing until this batch is durable. The batch records that all partitions are recovering.
     silent_until: u64,
+    /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
+    pub(super) history_from: u64,
     /// See [`Witnessed::lost_at`].
     lost_at: u64,
     /// The same, as the directory had it when this process started. `None` if it had no data then.
@@ -35,6 +37,7 @@ impl Witness {
             peers,
             last_batches,
             silent_until: 0,
+            history_from: 0,
             lost_at: lost_at.unwrap_or(0),
             opened_with: lost_at,
         }
@@ -105,16 +108,22 @@ impl Witness {
             && !planted(Mutant::OldDiskTrusted)
     }
 
-    /// Whether a peer has shown since the start that this directory is outdated.
-    pub(crate) fn was_contradicted(&self) -> bool {
-        self.silent_until > 0
-    }
-
     /// The node now recovers what the directory lacks, so `said` no longer contradicts it. Batch `from_batch` records that all
     /// partitions are recovering.
     pub(crate) fn accept(&mut self, said: Witnessed, from_batch: u64) {
+        debug_assert!(from_batch >= self.silent_until.max(1), "batches only increase");
         self.silent_until = from_batch;
         self.end_incarnation(said.incarnation, said.batch);
+    }
+
+    /// The log of earlier incarnations may be that of another directory.
+    pub(crate) fn begin_history(&mut self, incarnation: u64) {
+        self.history_from = incarnation;
+    }
+
+    /// Whether a peer has shown since the start that this directory is outdated.
+    pub(super) fn was_contradicted(&self) -> bool {
+        self.silent_until > 0
     }
 }
 
