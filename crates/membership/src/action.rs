@@ -1,5 +1,7 @@
 //! The requests that [`crate::Membership`] makes of its caller.
 
+use std::collections::BTreeSet;
+
 use annulus_ring::{NodeId, Partitions};
 
 use crate::detector::Liveness;
@@ -75,4 +77,23 @@ pub enum Action {
         /// The message for the operator.
         text: String,
     },
+}
+
+/// Maximum number of problems remembered as reported. At the limit all are forgotten, and may be reported again.
+const MAX_REPORTED: usize = 256;
+
+/// The problems that the operator was told of.
+#[derive(Debug, Default)]
+pub(crate) struct Problems(BTreeSet<String>);
+
+impl Problems {
+    /// Reports a problem, unless it was reported before.
+    pub(crate) fn report(&mut self, text: String, out: &mut Vec<Action>) {
+        if self.0.len() >= MAX_REPORTED {
+            self.0.clear();
+        }
+        if self.0.insert(text.clone()) {
+            out.push(Action::Problem { text });
+        }
+    }
 }

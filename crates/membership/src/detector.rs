@@ -151,6 +151,10 @@ impl Detector {
         self.intervals.push_back(interval);
         self.sum += interval;
         self.sum_of_squares += square(interval);
+        debug_assert!(
+            square(self.sum) <= self.sum_of_squares * self.intervals.len() as u128,
+            "both sums are over the same window"
+        );
     }
 
     /// The mean interval plus this many standard deviations.

@@ -117,6 +117,7 @@ impl Founding {
                 let agreed = self
                     .others(&proposal, seen)
                     .all(|(_, sighting)| proposes(sighting, digest));
+
                 agreed.then(|| {
                     self.ballot = Ballot::Cast(proposal.clone());
                     Step::Persist(proposal)
@@ -124,6 +125,7 @@ impl Founding {
             }
             Ballot::Cast(_) => None,
             Ballot::Stored(vote) => {
+                debug_assert!(self.me.takes_part_in(vote), "a vote includes its founder");
                 let digest = vote.digest();
                 let all = self
                     .others(vote, seen)
@@ -134,6 +136,10 @@ impl Founding {
     }
 
     pub(crate) fn announce(&self, seen: &[Sighting<'_>]) -> Candidate {
+        debug_assert!(
+            self.vote().is_none_or(|vote| vote.founders().len() == self.expect),
+            "a vote fixes the number of founders"
+        );
         let (proposal, vote) = match &self.ballot {
             Ballot::Open => (self.proposal(seen).ok().map(|vote| vote.digest()), None),
             // The vote is not durable yet, so it is announced only as a proposal.
@@ -150,11 +156,6 @@ impl Founding {
             proposal,
             vote,
         }
-    }
-
-    pub(crate) fn missing(&self, seen: &[Sighting<'_>]) -> usize {
-        self.expect
-            .saturating_sub(1 + seen.iter().filter(|sighting| sighting.in_sight).count())
     }
 
     pub(crate) fn obstacle(&self, seen: &[Sighting<'_>]) -> Obstacle {

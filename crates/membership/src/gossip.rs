@@ -137,6 +137,7 @@ impl Gossip {
         put_varint(out, self.incarnation);
         encode_cluster(self.cluster, out);
         let advertised = self.advertised;
+        debug_assert!(advertised.role != Role::Leader(0), "term 0 would mean a voter");
         let role = match advertised.role {
             Role::Learner => 0,
             Role::Voter => 1,

@@ -14,9 +14,11 @@
 
 mod action;
 mod detector;
+mod entry;
 mod formation;
 mod gossip;
 mod hello;
+mod identity;
 mod membership;
 mod pace;
 mod peer;

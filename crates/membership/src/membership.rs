@@ -1,32 +1,29 @@
 //! The membership state machine of one node. Each input is an event with its time, each output an [`Action`].
 
 mod contacts;
-mod duplicate_name;
-mod entry;
+
 mod hearing;
 mod quiet;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_ring::{MachineName, Member, NodeId, NodeName, Partitions};
 
-use crate::action::Action;
+use crate::action::{Action, Problems};
 use crate::detector::{Liveness, Timing};
-use crate::formation::Founding;
+
+use crate::entry::{Entry, Progress};
 use crate::gossip::{Advertised, Candidate, Formation, Gossip};
 use crate::hello::{Contact, Hello};
-use crate::peer::{Connection, Peer};
+use crate::identity::Identity;
+use crate::peer::{Connection, Peer, Peers, Standing};
 use crate::record::{ClusterId, MemberRecord};
 use crate::secret::Secret;
-use crate::vote::Vote;
-use duplicate_name::Claim;
+use crate::vote::{Founder, Vote};
 use quiet::Wakefulness;
-
-/// Maximum number of problems remembered as reported. At the limit all are forgotten, and may be reported again.
-const MAX_REPORTED: usize = 256;
 
 /// The options that a node was started with.
 #[derive(Clone, Debug)]
@@ -120,23 +117,13 @@ pub struct MemberState<'a> {
 /// ```
 #[derive(Debug)]
 pub struct Membership {
-    me: MemberRecord,
-    /// The ID of `me`, which is a hash of its name.
-    id: NodeId,
-    /// The member in `me`, with its machine.
-    member: Member,
-    join: Vec<String>,
-    timing: Timing,
-    watches: usize,
+    me: Identity,
+    entry: Entry,
     wakefulness: Wakefulness,
+    problems: Problems,
+    timing: Timing,
     advertised: Advertised,
-    cluster: Option<(ClusterId, Secret)>,
-    /// The only cluster that this node may enter. `None` if it may enter any.
-    bound_to: Option<ClusterId>,
-    founding: Option<Founding>,
-    /// Becomes `founding` with `annulus init`. `None` if this node may not found a cluster.
-    unasked: Option<Founding>,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: Peers,
     /// The members that have a place in the ring. Empty until this node knows a ring.
     ring: BTreeSet<NodeId>,
     /// The sum of the fingerprints of this node's record and the members' records.
@@ -147,22 +134,10 @@ pub struct Membership {
     next_silence: Instant,
     /// Peers that get gossip at the end of this event, instead of at the next heartbeat.
     send_now: BTreeSet<NodeId>,
-    /// Addresses of `--join` that must answer before this node founds a cluster alone.
-    unheard: BTreeSet<String>,
-    listens_until: Instant,
-    announced: Option<Candidate>,
-    problem: Option<String>,
-    reported: BTreeSet<String>,
     /// Actions to return with the next event.
     pending: Vec<Action>,
-    /// The greatest incarnation that was reported as [`Action::Outlived`].
-    outlived: u64,
     /// When a member of the ring became unreachable last.
     last_lost: Option<Instant>,
-    /// Whether a member has heard this incarnation.
-    is_admitted: bool,
-    claim: Option<Claim>,
-    replaced_by: Option<MemberRecord>,
 }
 
 // Events.
@@ -170,49 +145,34 @@ impl Membership {
     /// Starts a node. `known` is the stored cluster, and `vote` the vote stored for [`Action::Persist`]. `secret` identifies
     /// this founder: it must be random, and durably stored before this call.
     pub fn new(settings: Settings, known: Option<Known>, secret: Secret, vote: Option<Vote>) -> Self {
+        let (timing, mut pending) = (Timing::of(settings.heartbeat), Vec::new());
+        let me = Identity::new(settings.me.clone(), settings.machine.clone());
+        let (cluster, members) = known.map(|known| ((known.cluster, known.key), known.members)).unzip();
+        let member = me.member.clone();
         let mut membership = Self {
-            timing: Timing::of(settings.heartbeat),
-            watches: settings.watches,
-            wakefulness: Wakefulness::default(),
+            me,
+            entry: Entry::new(&settings, cluster, Founder { member, secret }, vote, &mut pending),
+            wakefulness: Wakefulness::new(settings.watches, timing),
+            problems: Problems::default(),
+            timing,
             advertised: Advertised::default(),
-            cluster: known.as_ref().map(|known| (known.cluster, known.key)),
-            bound_to: settings.cluster,
-            founding: None,
-            unasked: None,
-            peers: BTreeMap::new(),
+            peers: Peers::new(),
             ring: BTreeSet::new(),
             table_fingerprint: 0,
             last_event: None,
             next_beat: Instant::ZERO,
             next_silence: Instant::FAR_FUTURE,
             send_now: BTreeSet::new(),
-            unheard: BTreeSet::new(),
-            listens_until: Instant::ZERO,
-            announced: None,
-            problem: None,
-            reported: BTreeSet::new(),
-            pending: Vec::new(),
-            outlived: 0,
+            pending,
             last_lost: None,
-            is_admitted: false,
-            claim: None,
-            replaced_by: None,
-            join: settings
-                .join
-                .iter()
-                .filter(|&address| *address != settings.me.peer)
-                .cloned()
-                .collect(),
-            me: settings.me.clone(),
-            id: settings.me.id(),
-            member: Member {
-                machine: settings.machine.clone(),
-                ..settings.me.member.clone()
-            },
         };
-        match known {
-            Some(known) => membership.restore_members(known.members),
-            None => membership.prepare_to_found(&settings, secret, vote),
+        for record in members.into_iter().flatten() {
+            if record.id() == membership.me.id {
+                membership.consider_own_record(&record);
+            } else {
+                let peer = Peer::new(record, Standing::Member, timing, Instant::ZERO);
+                membership.peers.insert(peer.id(), peer);
+            }
         }
         membership.refresh_fingerprint();
         membership
@@ -224,9 +184,12 @@ impl Membership {
     /// report its replacement.
     pub fn on_connection_up(&mut self, now: Instant, hello: &Hello, out: &mut Vec<Action>) {
         self.begin(now, out);
-        self.unheard.remove(&hello.record.peer);
+        self.entry.on_answer(&hello.record.peer);
         if let Some(id) = self.greet(now, hello, self.check_hello(hello), out) {
-            self.consider_seen_by(hello);
+            // An equal value is this incarnation itself, which the peer already knows.
+            if let Some(seen) = hello.seen.filter(|&seen| seen > self.me.record.incarnation) {
+                self.me.consider_seen(seen, &mut self.pending);
+            }
             self.update(id, out, |peer| peer.on_connected(now));
             self.send_now.insert(id);
         }
@@ -253,11 +216,12 @@ impl Membership {
         out: &mut Vec<Action>,
     ) {
         self.begin(now, out);
-        if answer.is_some_and(|answer| answer.record == self.me) {
-            self.unheard.remove(&contact.address);
+        if answer.is_some_and(|answer| answer.record == self.me.record) {
+            self.entry.on_answer(&contact.address);
         }
-        if self.is_duplicate(contact) {
-            self.judge_claim(contact, answer);
+        if self.me.is_duplicate(contact) {
+            self.me
+                .judge_claim(&contact.address, answer, self.entry.cluster(), &mut self.pending);
         }
         self.note_unreached(now, contact, reason, out);
         if let Some(answer) = answer {
@@ -281,12 +245,12 @@ impl Membership {
     pub fn on_init(&mut self, now: Instant, founders: usize, out: &mut Vec<Action>) -> Result<(), Vec<NodeName>> {
         self.begin(now, out);
         let heard = || self.peers.values().filter(|peer| peer.liveness() == Liveness::Alive);
-        let is_new = self.cluster().or(self.bound_to).is_none() && heard().all(|peer| peer.cluster.is_none());
-        let records = heard().map(Peer::record).chain([&self.me]);
+        let is_new = self.entry.destined_for().is_none() && heard().all(|peer| peer.cluster.is_none());
+        let records = heard().map(Peer::record).chain([&self.me.record]);
         let names: BTreeSet<_> = records.map(|record| record.member.name.clone()).collect();
         let mut result = Ok(());
         if is_new && names.len() == founders {
-            self.expect_founders(founders, true);
+            self.entry.expect_founders(founders, true);
         } else if is_new {
             result = Err(names.into_iter().collect());
         }
@@ -308,7 +272,7 @@ impl Membership {
                 expect, invites: true, ..
             })) = gossip.formation
             {
-                self.expect_founders(expect as usize, false);
+                self.entry.expect_founders(expect as usize, false);
             }
             // Only members of this node's cluster may report who belongs to it.
             if gossip.cluster == self.cluster() {
@@ -331,7 +295,25 @@ impl Membership {
         out: &mut Vec<Action>,
     ) {
         self.begin(now, out);
-        self.hear_heartbeat(now, from, (incarnation, clock), out);
+        if let Some(peer) = self
+            .peers
+            .get(&from)
+            .filter(|peer| peer.record().incarnation == incarnation)
+        {
+            if peer.liveness() != Liveness::Alive {
+                self.send_now.insert(from);
+            }
+            self.update(from, out, |peer| peer.heard(now, clock));
+        }
+        self.finish(now, out);
+    }
+
+    /// A node refuses this one, because it hears another process of the same name at this peer address.
+    pub fn on_duplicate_name(&mut self, now: Instant, address: &str, out: &mut Vec<Action>) {
+        self.begin(now, out);
+        if self.cluster().is_some() {
+            self.me.look_for_duplicate(address, 0, &mut self.pending);
+        }
         self.finish(now, out);
     }
 
@@ -343,7 +325,7 @@ impl Membership {
     /// The vote of [`Action::Persist`] is durable.
     pub fn on_vote_stored(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.begin(now, out);
-        if let Some(founding) = &mut self.founding {
+        if let Some(founding) = &mut self.entry.founding {
             founding.on_vote_stored();
         }
         self.finish(now, out);
@@ -371,8 +353,8 @@ impl Membership {
     /// This node changed its incarnation, for example after [`Action::Outlived`].
     pub fn set_incarnation(&mut self, now: Instant, incarnation: u64, out: &mut Vec<Action>) {
         self.begin(now, out);
-        self.me.incarnation = incarnation;
-        self.is_admitted = false;
+        self.me.record.incarnation = incarnation;
+        self.me.is_admitted = false;
         // Peers that dial an old address of this node show no fingerprint. They need the table to learn the new one.
         for peer in self.peers.values_mut() {
             peer.shown.get_or_insert(self.table_fingerprint);
@@ -409,23 +391,33 @@ impl Membership {
 impl Membership {
     /// This node's cluster. `None` until it has formed or joined one.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.cluster.map(|(id, _)| id)
+        self.entry.cluster()
     }
 
     /// The cluster's key.
     pub fn key(&self) -> Option<Secret> {
-        self.cluster.map(|(_, key)| key)
+        self.entry.key()
     }
 
     /// This node's own record.
     pub fn me(&self) -> &MemberRecord {
-        &self.me
+        &self.me.record
+    }
+
+    /// The process that has taken this node's place in the cluster. This one must acknowledge nothing more, and stop.
+    pub fn replaced_by(&self) -> Option<&MemberRecord> {
+        self.me.replaced_by.as_ref()
+    }
+
+    /// The address of a process that may have taken this node's place. `None` if there is no doubt.
+    pub fn doubt(&self) -> Option<&str> {
+        self.me.doubt()
     }
 
     /// The record of a node. This node's own record is included.
     pub fn record(&self, node: NodeId) -> Option<&MemberRecord> {
-        if node == self.id {
-            Some(&self.me)
+        if node == self.me.id {
+            Some(self.me())
         } else {
             self.peers.get(&node).map(Peer::record)
         }
@@ -435,7 +427,7 @@ impl Membership {
     pub fn liveness(&self, node: NodeId) -> Liveness {
         match self.peers.get(&node) {
             Some(peer) => peer.liveness(),
-            None if node == self.id => Liveness::Alive,
+            None if node == self.me.id => Liveness::Alive,
             None => Liveness::Down,
         }
     }
@@ -449,13 +441,13 @@ impl Membership {
     /// Whether a node is likely to answer a request: the connection is up, and both nodes hear each other. A node always reaches
     /// itself.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.id || self.peers.get(&node).is_some_and(Peer::is_reachable)
+        node == self.me.id || self.peers.get(&node).is_some_and(Peer::is_reachable)
     }
 
     /// For how long this node has reached no other member of the ring. Zero if it reaches one, or has reached none since its start.
     pub fn alone_for(&self, now: Instant) -> Duration {
         let reaches_one = || {
-            let mut others = self.ring.iter().filter(|&&id| id != self.id);
+            let mut others = self.ring.iter().filter(|&&id| id != self.me.id);
             others.any(|&id| self.is_reachable(id))
         };
         match self.last_lost {
@@ -472,11 +464,11 @@ impl Membership {
                 record: peer.record(),
                 member: peer.member(),
                 liveness: peer.liveness(),
-                problem: self.problem_with(peer),
+                problem: peer.problem(self.me()),
             })
             .chain([MemberState {
-                record: &self.me,
-                member: &self.member,
+                record: self.me(),
+                member: &self.me.member,
                 liveness: Liveness::Alive,
                 problem: None,
             }])
@@ -487,12 +479,12 @@ impl Membership {
 
     /// Why this node and a peer do not reach each other, as a message for the operator. `None` if they do.
     pub fn problem(&self, node: NodeId) -> Option<String> {
-        self.peers.get(&node).and_then(|peer| self.problem_with(peer))
+        self.peers.get(&node)?.problem(self.me())
     }
 
     /// What a peer has advertised in its last message, or what this node advertises.
     pub fn advertised_by(&self, node: NodeId) -> Option<Advertised> {
-        if node == self.id {
+        if node == self.me.id {
             return Some(self.advertised);
         }
         self.peers.get(&node)?.advertised
@@ -507,29 +499,11 @@ impl Membership {
 
     /// Why there is no cluster yet, as a message for the operator. `None` once there is one.
     pub fn formation_status(&self) -> Option<String> {
-        if self.cluster.is_some() {
-            return None;
-        }
-        let status = match &self.founding {
-            Some(_) if let Some(reason) = self.reason_to_listen() => reason,
-            Some(founding) => founding.obstacle(&self.sightings()).into_text(),
-            None => match self.bound_to {
-                Some(cluster) => format!("waiting for a member of cluster {cluster} to admit this node again"),
-                None => "waiting for a member of a cluster to admit this node, or for `annulus init`".to_owned(),
-            },
-        };
-        let problem = self.peers.values().find_map(|peer| self.problem_with(peer));
-        Some(match problem {
+        let status = self.entry.status(&self.peers, self.last_event)?;
+        Some(match self.peers.values().find_map(|peer| peer.problem(self.me())) {
             Some(problem) => format!("{status}; {problem}"),
             None => status,
         })
-    }
-
-    /// How many founders are still missing. 0 for a node that only joins.
-    pub fn waiting_for(&self) -> usize {
-        self.founding
-            .as_ref()
-            .map_or(0, |founding| founding.missing(&self.sightings()))
     }
 }
 
@@ -549,7 +523,11 @@ impl Membership {
 
     fn finish(&mut self, now: Instant, out: &mut Vec<Action>) {
         out.append(&mut self.pending);
-        self.advance_formation(out);
+        match self.entry.advance(&self.peers, now, out) {
+            Some(Progress::Formed(vote)) => self.form(vote, out),
+            Some(Progress::Announced) => self.send_now.extend(self.peers.keys()),
+            None => {}
+        }
         for id in std::mem::take(&mut self.send_now) {
             if let Some(peer) = self.peers.get(&id).filter(|peer| peer.connection == Connection::Up) {
                 let gossip = self.gossip_to(peer, now);
@@ -562,23 +540,38 @@ impl Membership {
         }
     }
 
+    fn start(&mut self, now: Instant, out: &mut Vec<Action>) {
+        self.entry.on_start(now);
+        let any = |address: &String| Contact {
+            address: address.clone(),
+            node: None,
+        };
+        let contacts = self
+            .entry
+            .join
+            .iter()
+            .map(any)
+            .chain(self.peers.values().map(Peer::contact));
+        out.extend(contacts.map(|contact| Action::Connect { contact }));
+        // The peers were created with time zero, so they would all seem to have been silent since then.
+        self.peers.values_mut().for_each(|peer| peer.forgive_silence(now));
+        self.schedule_silence();
+    }
+
     fn gossip_to(&self, peer: &Peer, now: Instant) -> Gossip {
         let same_cluster = peer.cluster == self.cluster();
         let differs = peer.shown.is_some_and(|shown| shown != self.table_fingerprint);
+        let records = || self.table().map(Peer::record).chain([self.me()]).cloned().collect();
         Gossip {
             clock: now,
-            incarnation: self.me.incarnation,
+            incarnation: self.me.record.incarnation,
             cluster: self.cluster(),
             hears_you: peer.liveness() == Liveness::Alive,
             pace: self.pace_for(peer, now),
             advertised: self.advertised,
             members_fingerprint: self.table_fingerprint,
-            members: (same_cluster && differs).then(|| self.table_records()),
-            formation: match (self.cluster, peer.cluster) {
-                (Some((_, key)), None) => Some(Formation::Welcome { key }),
-                (None, None) => self.announced.clone().map(Formation::Candidate),
-                _ => None,
-            },
+            members: (same_cluster && differs).then(records),
+            formation: self.entry.formation_for(peer.cluster),
         }
     }
 
@@ -606,7 +599,7 @@ impl Membership {
                 peer.judge_silence(now);
             });
             if is_late {
-                self.want_until(id, now + self.awake_for());
+                self.want_until(id, now + self.wakefulness.awake_for);
                 self.raise_alarm(now, out);
             }
         }
@@ -620,30 +613,16 @@ impl Membership {
         change(peer);
         let after @ (liveness, is_reachable) = peer.state();
         self.next_silence = self.next_silence.min(self.next_check(&self.peers[&id]));
+
         if after == before {
             return;
         }
         out.push(Action::Changed { node: id, liveness });
         let now = self.last_event.unwrap_or_default();
-        self.want_until(id, now + self.awake_for());
+        self.want_until(id, now + self.wakefulness.awake_for);
         if was_reachable && !is_reachable {
             self.last_lost = self.ring.contains(&id).then_some(now).or(self.last_lost);
             self.raise_alarm(now, out);
         }
-    }
-
-    /// Reports a problem to the operator, unless it was reported before.
-    fn report(&mut self, text: String, out: &mut Vec<Action>) {
-        if self.remember_report(&text) {
-            out.push(Action::Problem { text });
-        }
-    }
-
-    /// Remembers a problem as reported. Returns whether it is new.
-    fn remember_report(&mut self, text: &str) -> bool {
-        if self.reported.len() >= MAX_REPORTED {
-            self.reported.clear();
-        }
-        self.reported.insert(text.to_owned())
     }
 }

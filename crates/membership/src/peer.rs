@@ -1,5 +1,6 @@
 //! What this node knows about one peer: its record, its liveness and the contents of its last message.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
@@ -18,6 +19,9 @@ const DRIFT: u32 = 1000;
 const DOUBTED_QUARTERS: u32 = 7;
 /// The drift within this time is too small to matter.
 const FRESH: Duration = Duration::from_secs(1);
+
+/// All nodes that this node knows, except itself.
+pub(crate) type Peers = BTreeMap<NodeId, Peer>;
 
 /// The connection on which this node sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,15 +67,15 @@ pub(crate) struct Peer {
     pub(crate) shown: Option<u64>,
     pub(crate) candidate: Option<Candidate>,
     /// Why this node cannot connect to the peer. `None` while the connection is up.
-    pub(crate) unreached: Option<Unreached>,
+    unreached: Option<Unreached>,
 }
 
 /// Failed attempts to connect to a peer.
 #[derive(Clone, Debug)]
-pub(crate) struct Unreached {
-    pub(crate) since: Instant,
+struct Unreached {
+    since: Instant,
     /// What happened at the peer's address.
-    pub(crate) reason: String,
+    reason: String,
 }
 
 impl Peer {
@@ -138,6 +142,30 @@ impl Peer {
         self.is_connected_and_alive() && self.hears_us && self.clock.is_some()
     }
 
+    /// Says who cannot reach whom, at which address, and what happens there.
+    pub(crate) fn problem(&self, own: &MemberRecord) -> Option<String> {
+        let MemberRecord {
+            member, peer: address, ..
+        } = &self.record;
+        let (name, me) = (&member.name, &own.member.name);
+        match (&self.unreached, self.liveness) {
+            (Some(unreached), Liveness::Alive) => Some(format!(
+                "{name} reaches {me}, but {me} cannot connect to {name} at {address}, the address that {name} advertises: {}",
+                unreached.reason
+            )),
+            (Some(unreached), _) => Some(format!(
+                "{me} cannot connect to {name} at {address}: {}",
+                unreached.reason
+            )),
+            (None, Liveness::Alive) => None,
+            (None, _) if self.connection == Connection::Up => Some(format!(
+                "{name} accepts connections, but sends nothing: it hangs, or it cannot connect to {me} at {}, the address that {me} advertises",
+                own.peer
+            )),
+            (None, _) => None,
+        }
+    }
+
     pub(crate) fn sighting(&self) -> Option<Sighting<'_>> {
         let in_sight = self.liveness == Liveness::Alive && self.cluster.is_none();
         Some(Sighting {
@@ -153,6 +181,11 @@ impl Peer {
     }
 
     pub(crate) fn replace_record(&mut self, record: MemberRecord) {
+        debug_assert!(record.id() == self.id(), "a record replaces one of the same node");
+        debug_assert!(
+            record.incarnation >= self.record.incarnation,
+            "a peer never goes back to an earlier incarnation"
+        );
         if record.incarnation != self.record.incarnation {
             // A new incarnation may run with other options. It announces its stored vote again.
             self.clock = None;
@@ -179,6 +212,7 @@ impl Peer {
 
     /// An attempt to connect to the peer has failed. Returns for how long all attempts have failed.
     pub(crate) fn on_connect_failed(&mut self, now: Instant, reason: String) -> Duration {
+        debug_assert!(self.connection == Connection::Down, "only a lost peer is dialled");
         let since = self.unreached.as_ref().map_or(now, |unreached| unreached.since);
         self.unreached = Some(Unreached { since, reason });
         now.saturating_duration_since(since)

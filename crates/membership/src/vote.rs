@@ -39,6 +39,10 @@ impl Vote {
     /// A vote for these founders, given in any order.
     pub(crate) fn new(mut founders: Vec<Founder>, replicas: u8, partitions: Partitions) -> Self {
         founders.sort_by(|a, b| a.member.name.cmp(&b.member.name));
+        debug_assert!(
+            founders.is_sorted_by(|a, b| a.member.name < b.member.name),
+            "no founder counts twice"
+        );
         Self {
             founders,
             replicas,

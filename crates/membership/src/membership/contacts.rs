@@ -10,7 +10,7 @@ use crate::action::Action;
 use crate::detector::Liveness;
 use crate::hello::{Addressee, Contact, Hello, HelloError, WallClock};
 use crate::peer::{Connection, Peer, Standing};
-use crate::record::{MAX_MEMBERS, MemberRecord};
+use crate::record::MAX_MEMBERS;
 
 /// A node outside the ring that is silent for so long has left, and is no longer dialled. If it returns, it dials the others.
 const LEFT_AFTER: Duration = Duration::from_secs(600);
@@ -28,7 +28,7 @@ impl Membership {
     pub fn call(&self, now: Instant, contact: &Contact) -> Option<Hello> {
         let to = match &contact.node {
             None => None,
-            Some(name) if self.is_duplicate(contact) => {
+            Some(name) if self.me.is_duplicate(contact) => {
                 self.doubt().filter(|address| *address == contact.address)?;
                 Some(self.addressee(name))
             }
@@ -55,13 +55,13 @@ impl Membership {
     fn hello(&self, now: Instant, to: Option<Addressee>) -> Hello {
         Hello {
             cluster: self.cluster(),
-            record: self.me.clone(),
+            record: self.me.record.clone(),
             seen: None,
             witnessed: None,
             clock: now,
             wall: WallClock::default(),
             to,
-            machine: self.member.machine.clone(),
+            machine: self.me.member.machine.clone(),
         }
     }
 
@@ -90,16 +90,16 @@ impl Membership {
         }
         self.check_hello(call)?;
         let Some(theirs) = call.cluster else { return Ok(()) };
-        let has_voted = self.founding.as_ref().is_some_and(|founding| founding.vote().is_some());
-        let knows_cluster = self.cluster().or(self.bound_to).is_some() || has_voted;
+        let entry = &self.entry;
+        let knows_cluster = entry.destined_for().is_some() || entry.vote().is_some();
         let is_connected = || {
             let peer = self.peers.get(&call.record.id());
             peer.is_some_and(|peer| peer.connection == Connection::Up)
         };
-        let is_in_join = || self.join.contains(&call.record.peer);
-        let must_look_itself = self.founding.is_some() && !self.join.is_empty();
+        let is_in_join = || entry.join.contains(&call.record.peer);
+        let must_look_itself = entry.founding.is_some() && !entry.join.is_empty();
         let has_place = || !must_look_itself && call.to.as_ref().is_some_and(|to| to.is_in_ring);
-        let waits_for_anybody = || self.founding.is_none() && self.join.is_empty();
+        let waits_for_anybody = || entry.founding.is_none() && entry.join.is_empty();
         if knows_cluster || is_connected() || is_in_join() || has_place() || waits_for_anybody() {
             return Ok(());
         }
@@ -130,14 +130,14 @@ impl Membership {
     pub(super) fn check_hello(&self, hello: &Hello) -> Result<(), HelloError> {
         let record = &hello.record;
         let (name, address) = (record.member.name.clone(), record.peer.clone());
-        if record.id() == self.id {
-            return Err(if *record == self.me {
+        if record.id() == self.me.id {
+            return Err(if *record == self.me.record {
                 HelloError::Myself
             } else {
                 HelloError::MyName { name, address }
             });
         }
-        self.check_cluster(record, hello.cluster)?;
+        self.entry.check_cluster(record, hello.cluster)?;
         match self.peers.get(&record.id()) {
             None if self.peers.len() + 1 >= MAX_MEMBERS => Err(HelloError::TooMany { name }),
             Some(peer) if peer.record().peer != address && peer.is_connected_and_alive() => {
@@ -157,7 +157,7 @@ impl Membership {
     /// Whether this node cannot do its work without this contact: one from `--join`, or a member of the ring.
     pub fn needs(&self, contact: &Contact) -> bool {
         let is_needed = |name| self.ring.is_empty() || self.ring.contains(&NodeId::of(name));
-        contact.node.as_ref().is_none_or(is_needed) && !self.is_duplicate(contact)
+        contact.node.as_ref().is_none_or(is_needed) && !self.me.is_duplicate(contact)
     }
 
     fn has_left(&self, peer: &Peer, now: Instant) -> bool {
@@ -185,8 +185,8 @@ impl Membership {
         };
         let lasts = peer.on_connect_failed(now, reason.to_owned()) >= ONE_WAY_AFTER;
         if lasts && peer.liveness() == Liveness::Alive {
-            let text = self.problem_with(&self.peers[&id]);
-            text.into_iter().for_each(|text| self.report(text, out));
+            let text = peer.problem(&self.me.record);
+            text.into_iter().for_each(|text| self.problems.report(text, out));
         }
     }
 
@@ -195,30 +195,6 @@ impl Membership {
         if self.cluster().is_some() && answer.cluster == self.cluster() && self.check_hello(answer).is_ok() {
             self.learn(now, answer.record.clone(), Standing::Member, out);
             self.refresh_fingerprint();
-        }
-    }
-
-    /// Says who cannot reach whom, at which address, and what happens there.
-    pub(super) fn problem_with(&self, peer: &Peer) -> Option<String> {
-        let MemberRecord {
-            member, peer: address, ..
-        } = peer.record();
-        let (name, me) = (&member.name, &self.me.member.name);
-        match (&peer.unreached, peer.liveness()) {
-            (Some(unreached), Liveness::Alive) => Some(format!(
-                "{name} reaches {me}, but {me} cannot connect to {name} at {address}, the address that {name} advertises: {}",
-                unreached.reason
-            )),
-            (Some(unreached), _) => Some(format!(
-                "{me} cannot connect to {name} at {address}: {}",
-                unreached.reason
-            )),
-            (None, Liveness::Alive) => None,
-            (None, _) if peer.connection == Connection::Up => Some(format!(
-                "{name} accepts connections, but sends nothing: it hangs, or it cannot connect to {me} at {}, the address that {me} advertises",
-                self.me.peer
-            )),
-            (None, _) => None,
         }
     }
 }

@@ -6,14 +6,13 @@ use annulus_ring::NodeId;
 use super::Membership;
 use crate::action::Action;
 use crate::detector::Liveness;
-use crate::formation::Founding;
+
 use crate::gossip::{Formation, Gossip};
 use crate::hello::{Hello, HelloError};
 use crate::pace::Pace;
-use crate::peer::{Peer, Standing};
-use crate::record::{ClusterId, MemberRecord};
+use crate::peer::Standing;
+use crate::record::ClusterId;
 use crate::secret::Secret;
-use crate::vote::Vote;
 
 impl Membership {
     /// Processes a hello, unless it was refused.
@@ -28,11 +27,12 @@ impl Membership {
             Ok(()) => {}
             Err(HelloError::Myself | HelloError::ForAnother { .. }) => return None,
             Err(error) => {
-                self.report(error.to_string(), out);
+                self.problems.report(error.to_string(), out);
                 return None;
             }
         }
         let (id, incarnation) = (hello.record.id(), hello.record.incarnation);
+
         self.learn(now, hello.record.clone(), Standing::Stranger, out);
         self.refresh_fingerprint();
         self.update(id, out, |peer| {
@@ -46,14 +46,6 @@ impl Membership {
         Some(id)
     }
 
-    /// Handles what an answer says about this node.
-    pub(super) fn consider_seen_by(&mut self, answer: &Hello) {
-        // An equal value is this incarnation itself, which the peer already knows.
-        if let Some(seen) = answer.seen.filter(|&seen| seen > self.me.incarnation) {
-            self.consider_seen(seen);
-        }
-    }
-
     /// Whether a message comes from the peer's current incarnation, and not from another cluster.
     pub(super) fn is_credible(&mut self, from: NodeId, gossip: &Gossip, out: &mut Vec<Action>) -> bool {
         let Some(peer) = self.peers.get(&from) else {
@@ -62,33 +54,12 @@ impl Membership {
         if gossip.incarnation < peer.record().incarnation {
             return false;
         }
-        match self.check_cluster(peer.record(), gossip.cluster) {
+        match self.entry.check_cluster(peer.record(), gossip.cluster) {
             Ok(()) => true,
             Err(error) => {
-                self.report(error.to_string(), out);
+                self.problems.report(error.to_string(), out);
                 false
             }
-        }
-    }
-
-    pub(super) fn check_cluster(&self, record: &MemberRecord, theirs: Option<ClusterId>) -> Result<(), HelloError> {
-        let Some(theirs) = theirs else { return Ok(()) };
-        let (name, address) = (record.member.name.clone(), record.peer.clone());
-        let voted = self.founding.as_ref().and_then(Founding::vote).map(Vote::cluster);
-        match (self.cluster().or(self.bound_to), voted) {
-            (Some(ours), _) if ours != theirs => Err(HelloError::OtherCluster {
-                name,
-                address,
-                theirs,
-                ours,
-            }),
-            (None, Some(ours)) if ours != theirs => Err(HelloError::VotedOtherwise {
-                name,
-                address,
-                theirs,
-                ours,
-            }),
-            _ => Ok(()),
         }
     }
 
@@ -97,7 +68,7 @@ impl Membership {
         if self.liveness(from) != Liveness::Alive || (gossip.pace != Pace::Quiet && self.is_quiet(from)) {
             self.send_now.insert(from);
         }
-        self.is_admitted |= gossip.hears_you && gossip.cluster.is_some() && gossip.cluster == self.cluster();
+        self.me.is_admitted |= gossip.hears_you && gossip.cluster.is_some() && gossip.cluster == self.cluster();
         self.update(from, out, |peer| {
             peer.set_paces(now, peer.paces.own, gossip.pace);
             peer.heard(now, gossip.clock);
@@ -114,24 +85,6 @@ impl Membership {
         }
     }
 
-    /// Like [`Membership::hear`], for a heartbeat without gossip.
-    pub(super) fn hear_heartbeat(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        (incarnation, clock): (u64, Instant),
-        out: &mut Vec<Action>,
-    ) {
-        let is_current = |peer: &Peer| peer.record().incarnation == incarnation;
-        if !self.peers.get(&from).is_some_and(is_current) {
-            return;
-        }
-        if self.liveness(from) != Liveness::Alive {
-            self.send_now.insert(from);
-        }
-        self.update(from, out, |peer| peer.heard(now, clock));
-    }
-
     /// Handles the cluster that a peer reports. This node may enter it, or add the peer to its own members.
     pub(super) fn consider_cluster(
         &mut self,
@@ -143,11 +96,14 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.cluster = theirs;
         let Some(theirs) = theirs else { return };
-        if self.cluster.is_none() {
-            match (self.founding.as_ref().and_then(Founding::vote).cloned(), welcome) {
+        if self.cluster().is_none() {
+            match (self.entry.vote().cloned(), welcome) {
                 // The cluster has a member, so all founders must have voted for it.
                 (Some(vote), _) if vote.cluster() == theirs => self.form(vote, out),
-                (None, Some(key)) => self.join(theirs, key, out),
+                (None, Some(key)) => {
+                    self.enter(theirs, key);
+                    out.push(Action::Joined { cluster: theirs, key });
+                }
                 _ => return,
             }
         }

@@ -15,9 +15,11 @@ use annulus_ring::NodeId;
 
 use super::Membership;
 use crate::action::Action;
+use crate::detector::Timing;
 use crate::gossip::Advertised;
 use crate::pace::Pace;
-use crate::peer::Peer;
+use crate::peer::{Peer, Peers};
+use crate::record::ClusterId;
 
 /// How long heartbeats go on after the last reason for them. It must exceed the intervals at which nodes repeat anything.
 const AWAKE_FOR: Duration = Duration::from_secs(10);
@@ -31,6 +33,10 @@ const TURNS: usize = 60;
 /// Why this node wants heartbeats from all peers, and whose turn it is.
 #[derive(Debug, Default)]
 pub(super) struct Wakefulness {
+    /// From how many peers the node always wants heartbeats.
+    watches: usize,
+    /// How long heartbeats go on. Long enough for a silent peer to count as down.
+    pub(super) awake_for: Duration,
     wanted_until: Instant,
     /// When this node has last raised an alarm, or passed one on.
     alarm: Option<Instant>,
@@ -40,10 +46,47 @@ pub(super) struct Wakefulness {
     last_visited: Option<NodeId>,
 }
 
+impl Wakefulness {
+    pub(super) fn new(watches: usize, timing: Timing) -> Self {
+        Self {
+            watches,
+            awake_for: AWAKE_FOR.max(timing.down_floor),
+            ..Self::default()
+        }
+    }
+
+    fn choose_watched(&self, me: NodeId, cluster: Option<ClusterId>, peers: &mut Peers) {
+        let next = after(peers, me).filter(|(_, peer)| peer.is_reachable() && peer.cluster == cluster);
+        let watched: Vec<NodeId> = next.map(|(id, _)| *id).take(self.watches).collect();
+        for (id, peer) in peers {
+            peer.paces.is_watched = watched.contains(id);
+        }
+    }
+
+    /// The quiet peers whose turn has come.
+    fn visits(&mut self, now: Instant, me: NodeId, peers: &Peers) -> Vec<NodeId> {
+        if now < self.next_visit {
+            return Vec::new();
+        }
+        self.next_visit = now + VISIT_EVERY;
+        let (last, count) = (self.last_visited.unwrap_or(me), peers.len().div_ceil(TURNS));
+        // The turn moves on evenly. If it followed the quiet peers, all nodes would come to visit the same one after an alarm.
+        self.last_visited = after(peers, last).take(count).last().map(|(id, _)| *id);
+        let quiet = after(peers, last).filter(|(_, peer)| peer.is_quiet());
+        quiet.map(|(id, _)| *id).take(count).collect()
+    }
+}
+
+/// All peers in the order of their IDs, beginning after this one.
+fn after(peers: &Peers, id: NodeId) -> impl Iterator<Item = (&NodeId, &Peer)> {
+    let later = peers.range((Bound::Excluded(id), Bound::Unbounded));
+    later.chain(peers.range(..=id))
+}
+
 impl Membership {
     /// Whether the cluster is so large that this node may be quiet with some peers. If not, nothing else here has an effect.
     pub fn may_be_quiet(&self) -> bool {
-        self.peers.len() > self.watches.saturating_mul(2) && self.cluster.is_some()
+        self.peers.len() > self.wakefulness.watches.saturating_mul(2) && self.cluster().is_some()
     }
 
     /// Whether this node and a peer send each other no heartbeats. Then neither has anything new, and what each has said last still holds.
@@ -58,21 +101,16 @@ impl Membership {
 
     /// This node has something new to tell all peers. They get it with the next heartbeat.
     pub fn wake_all(&mut self, now: Instant) {
-        self.wakefulness.wanted_until = now + self.awake_for();
+        self.wakefulness.wanted_until = now + self.wakefulness.awake_for;
     }
 
     /// This node works with these peers, so it must know at once if they fail.
     pub fn wake(&mut self, now: Instant, peers: impl IntoIterator<Item = NodeId>, out: &mut Vec<Action>) {
         self.begin(now, out);
         for peer in peers {
-            self.want_until(peer, now + self.awake_for());
+            self.want_until(peer, now + self.wakefulness.awake_for);
         }
         self.finish(now, out);
-    }
-
-    /// Long enough for a silent peer to count as down.
-    pub(super) fn awake_for(&self) -> Duration {
-        AWAKE_FOR.max(self.timing.down_floor)
     }
 
     pub(super) fn want_until(&mut self, id: NodeId, until: Instant) {
@@ -85,7 +123,7 @@ impl Membership {
 
     /// What this node wants from a peer now.
     pub(super) fn pace_for(&self, peer: &Peer, now: Instant) -> Pace {
-        if !self.may_be_quiet() || !self.can_be_quiet(peer) {
+        if !self.may_be_quiet() || peer.cluster != self.cluster() {
             return Pace::Regular;
         }
         // It goes out twice, because one message may be lost.
@@ -102,10 +140,6 @@ impl Membership {
         }
     }
 
-    fn can_be_quiet(&self, peer: &Peer) -> bool {
-        peer.cluster == self.cluster()
-    }
-
     /// Decides who gets this heartbeat.
     pub(super) fn beat(&mut self, now: Instant) {
         if self.may_be_quiet() {
@@ -113,51 +147,22 @@ impl Membership {
             if std::mem::replace(&mut self.wakefulness.told, news) != news {
                 self.wake_all(now);
             }
-            self.choose_watched();
-            self.visit(now);
+            self.wakefulness
+                .choose_watched(self.me.id, self.entry.cluster(), &mut self.peers);
+            for id in self.wakefulness.visits(now, self.me.id, &self.peers) {
+                self.want_until(id, now + VISIT_FOR);
+            }
         }
         let is_due = |peer: &&Peer| !peer.is_quiet() || self.pace_for(peer, now) != Pace::Quiet;
         let due: Vec<NodeId> = self.peers.values().filter(is_due).map(Peer::id).collect();
         self.send_now.extend(due);
     }
 
-    /// All peers in the order of their IDs, beginning after this one.
-    fn peers_after(&self, id: NodeId) -> impl Iterator<Item = (&NodeId, &Peer)> {
-        let later = self.peers.range((Bound::Excluded(id), Bound::Unbounded));
-        later.chain(self.peers.range(..=id))
-    }
-
-    fn choose_watched(&mut self) {
-        let next = self.peers_after(self.id);
-        let next = next.filter(|(_, peer)| peer.is_reachable() && self.can_be_quiet(peer));
-        let watched: Vec<NodeId> = next.map(|(id, _)| *id).take(self.watches).collect();
-        for (id, peer) in &mut self.peers {
-            peer.paces.is_watched = watched.contains(id);
-        }
-    }
-
-    fn visit(&mut self, now: Instant) {
-        if now < self.wakefulness.next_visit {
-            return;
-        }
-        self.wakefulness.next_visit = now + VISIT_EVERY;
-        let (after, count) = (
-            self.wakefulness.last_visited.unwrap_or(self.id),
-            self.peers.len().div_ceil(TURNS),
-        );
-        let quiet = self.peers_after(after).filter(|(_, peer)| peer.is_quiet());
-        let visited: Vec<NodeId> = quiet.map(|(id, _)| *id).take(count).collect();
-        // The turn moves on evenly. If it followed the quiet peers, all nodes would come to visit the same one after an alarm.
-        self.wakefulness.last_visited = self.peers_after(after).take(count).last().map(|(id, _)| *id);
-        for id in visited {
-            self.want_until(id, now + VISIT_FOR);
-        }
-    }
-
     /// A heartbeat is overdue at some node. This node may be quiet with its sender, or with others that have failed at the same time. So quiet peers get less time to
     /// answer than usual.
     pub(super) fn raise_alarm(&mut self, now: Instant, out: &mut Vec<Action>) {
-        let are_all_awake = (self.wakefulness.alarm).is_some_and(|raised| now < raised + self.awake_for() / 2);
+        let are_all_awake =
+            (self.wakefulness.alarm).is_some_and(|raised| now < raised + self.wakefulness.awake_for / 2);
         if are_all_awake || !self.may_be_quiet() {
             return;
         }

@@ -61,7 +61,7 @@ fn founders_that_start_one_by_one_wait_for_each_other() {
         world.at(0).formation_status().unwrap(),
         "waiting for 1 more of 3 founders; in sight: n0 and n1"
     );
-    assert_eq!(world.at(1).waiting_for(), 1);
+    assert_eq!(world.at(1).formation_status(), world.at(0).formation_status());
     world.boot(2);
     world.run_until(3 * SECOND, World::is_settled);
     assert_eq!(world.problems, []);
