@@ -188,6 +188,15 @@ fn status_and_ring_show_every_node() {
             );
         }
     }
+    let status = text(&run(&["status", "--url", &cluster.urls()]).stdout);
+    let column = |line: &str| line.find("VOTES");
+    let votes = status.lines().find_map(column).unwrap();
+    let rows = status.lines().filter(|line| line.contains(" alive "));
+    assert_eq!(
+        Vec::from_iter(rows.map(|row| &row[votes..votes + 3])),
+        ["yes"; 3],
+        "{status}"
+    );
     let output = run(&["status", "--json", "--url", &cluster.urls()]);
     assert!(serde_json::from_slice::<serde_json::Value>(&output.stdout).is_ok());
 }
@@ -250,4 +259,21 @@ fn an_unreachable_node_is_reported_with_its_address() {
     let output = run(&["get", "b", "k", "--url", "http://127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("127.0.0.1:1"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn changes_of_buckets_and_links_name_the_nodes_that_have_not_confirmed_them() {
+    let (mut cluster, source) = (Cluster::start(3), Cluster::start(1));
+    let said = |cluster: &Cluster, words: &str| {
+        let output = run(&[words.split(' ').collect(), vec!["--url", cluster.http(0)]].concat());
+        assert!(output.status.success(), "{words}: {}", text(&output.stderr));
+        text(&output.stderr)
+    };
+    assert!(!said(&cluster, "bucket declare b").contains("not confirmed"));
+    cluster.kill(2);
+    let add = format!("link add l --bucket c --from {}", source.http(0));
+    for words in ["bucket set b --ttl 1h", "bucket delete b", &add] {
+        let said = said(&cluster, words);
+        assert_eq!(said.matches("not confirmed by n3;").count(), 1, "{words}: {said}");
+    }
 }

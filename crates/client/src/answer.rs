@@ -170,6 +170,13 @@ impl Reply {
         }
     }
 
+    /// The nodes that have not confirmed a change.
+    pub(crate) fn unreached(&self) -> Vec<String> {
+        let names = text(&self.headers, "annulus-unreached");
+        let names = names.iter().flat_map(|names| names.split(','));
+        names.map(|name| name.trim().to_owned()).collect()
+    }
+
     pub(crate) fn expect_json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Error> {
         if self.status.is_success() {
             self.json()

@@ -3,19 +3,19 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     answer::REVISION,
     batch::Answer,
-    client::{Client, call, key_path, named},
+    call::{Call, Kind},
+    client::Client,
     encoding,
     error::Error,
     options::Options,
     path,
     touch::lifetime,
-    transport::{Call, Kind},
     value::{Condition, Put, Read},
 };
 
@@ -144,24 +144,6 @@ pub enum LineResult {
 }
 
 impl Client {
-    /// Tells a strong bucket that the key's writes after one revision, and up to another, were undone. Such a write is then done again if it is
-    /// sent again with its `Idempotency-Key`. `annulus restore` calls this.
-    ///
-    /// # Errors
-    /// The status is 400 if the bucket is not strong.
-    pub async fn forget(&self, bucket: &str, key: impl AsRef<[u8]>, after: u64, until: u64) -> Result<(), Error> {
-        let operation = named("forget", bucket, key.as_ref());
-        let mut path = key_path(&operation, bucket, key.as_ref())?;
-        path::parameter(&mut path, "op", "forget");
-        path::parameter(&mut path, "after", after.to_string());
-        path::parameter(&mut path, "until", until.to_string());
-        let call = Call {
-            kind: Kind::Write,
-            ..call(operation, Method::POST, path)
-        };
-        self.transport.call(call).await?.expect_success().map(drop)
-    }
-
     /// Does all lines or none. The bucket must be strong, and all keys must have the same part in braces. A batch has at most 100 lines and
     /// 4 MiB, and each key once.
     ///
@@ -196,19 +178,13 @@ impl Client {
         }
         let mut path = "/v1/batch?atomic=true".to_owned();
         options.timeout_parameter(&mut path);
-        let mut call = Call {
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]),
-            body: body.into(),
-            timeout: options.timeout,
-            deadline: options.deadline,
-            attempts: options.attempts,
-            ..call(operation, Method::POST, path)
-        };
+        let call = Call::new(operation, Method::POST, path);
+        let mut call = call.body("application/x-ndjson", body).within(options);
         if lines.iter().any(|line| !matches!(line.op, "get" | "check")) {
             call.kind = Kind::GuardedWrite;
             call = self.transport.identify(call, bucket, options)?;
         }
-        let reply = self.transport.call(call).await?.expect_success()?;
+        let reply = self.transport.succeed(call).await?;
         let texts = reply.body.split(|&byte| byte == b'\n').filter(|text| !text.is_empty());
         let texts: Vec<&[u8]> = texts.collect();
         if texts.len() != lines.len() {

@@ -2,54 +2,60 @@
 
 use annulus_api::{BackupAccount, BackupPosition, BackupSurvey};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 
 use crate::{
-    client::{Client, call},
+    accounts::put_call,
+    call::{Call, KEYS, Kind},
+    client::Client,
     error::Error,
     path,
-    transport::{Call, Kind},
     value::Condition,
 };
 
+/// Sends these requests through a client.
 #[doc(hidden)]
-impl Client {
+#[derive(Debug)]
+pub struct BackupRequests<'c>(pub &'c Client);
+
+impl BackupRequests<'_> {
     /// The buckets and accounts. The accounts are left out if they still have the tag `known`.
-    pub async fn backup_survey(&self, known: Option<&str>) -> Result<BackupSurvey, Error> {
-        let mut path = "/v1/backup".to_owned();
-        known
-            .into_iter()
-            .for_each(|tag| path::parameter(&mut path, "access_tag", tag));
-        self.fetch("list buckets and accounts", path).await
+    pub async fn survey(&self, known: Option<&str>) -> Result<BackupSurvey, Error> {
+        let call = Call::get("list buckets and accounts", "/v1/backup");
+        self.0.transport.json(call.optional("access_tag", known)).await
     }
 
     /// The body of the next page of a bucket.
-    pub async fn backup_page(&self, bucket: &str, since: Option<&str>) -> Result<Bytes, Error> {
+    pub async fn page(&self, bucket: &str, since: Option<&str>) -> Result<Bytes, Error> {
         let operation = format!("read the changes of {bucket}");
         let bucket = path::bucket(bucket).map_err(|why| Error::invalid(&operation, why))?;
-        let mut path = format!("/v1/backup/{bucket}");
-        since
-            .into_iter()
-            .for_each(|token| path::parameter(&mut path, "since", token));
-        let reply = self.transport.call(call(operation, Method::GET, path)).await?;
-        Ok(reply.expect_success()?.body)
+        let call = Call::get(operation, format!("/v1/backup/{bucket}")).optional("since", since);
+        Ok(self.0.transport.succeed(call).await?.body)
     }
 
     /// Lets the nodes keep their logs from this position on.
-    pub async fn put_backup_position(&self, position: &BackupPosition) -> Result<(), Error> {
-        let operation = "store the backup's position".to_owned();
-        let body = serde_json::to_vec(position).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let call = Call {
-            kind: Kind::Write,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..call(operation, Method::PUT, "/v1/backup".to_owned())
-        };
-        self.transport.call(call).await?.expect_success().map(drop)
+    pub async fn put_position(&self, position: &BackupPosition) -> Result<(), Error> {
+        let call = Call::new("store the backup's position", Method::PUT, "/v1/backup");
+        self.0.transport.succeed(call.json(position)?).await.map(drop)
     }
 
     /// Creates an account with the token that it had. The status is 412 if it exists.
     pub async fn restore_account(&self, name: &str, account: &BackupAccount) -> Result<(), Error> {
-        self.send_account(name, account, &Condition::Absent).await.map(drop)
+        let call = put_call(name, account, &Condition::Absent)?;
+        self.0.transport.succeed(call).await.map(drop)
+    }
+
+    /// Tells a strong bucket that the key's writes after one revision, and up to another, were undone. Such a write is then done again if it is
+    /// sent again with its `Idempotency-Key`.
+    ///
+    /// # Errors
+    /// The status is 400 if the bucket is not strong.
+    pub async fn forget(&self, bucket: &str, key: impl AsRef<[u8]>, after: u64, until: u64) -> Result<(), Error> {
+        let call = Call::of_key("forget", Method::POST, KEYS, bucket, key.as_ref())?
+            .kind(Kind::Write)
+            .parameter("op", "forget")
+            .parameter("after", after.to_string())
+            .parameter("until", until.to_string());
+        self.0.transport.succeed(call).await.map(drop)
     }
 }

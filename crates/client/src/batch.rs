@@ -4,18 +4,19 @@ use std::{collections::BTreeMap, time::Duration};
 
 use annulus_api::{Durability, Quorum};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::{HeaderMap, Method};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
     answer::{Sibling, revision_of},
-    client::{Client, call, write_kind},
+    call::{Call, Kind},
+    client::Client,
     encoding,
     error::Error,
     options::Options,
     problem::{Outcome, Problem},
     touch::lifetime,
-    transport::{Call, Kind},
+    transport::Transport,
     value::{Condition, Context, Put, Read, Served, Value},
 };
 
@@ -161,7 +162,7 @@ impl Client {
         let lines = operations
             .iter()
             .map(|operation| Sent::new(operation, &Condition::Always, options));
-        self.send_lines(lines.collect(), options).await
+        self.transport.send_lines(lines.collect(), options).await
     }
 
     /// Writes keys of one bucket as a [`batch`](Self::batch), with their conditions and times of expiry.
@@ -188,9 +189,14 @@ impl Client {
             expires: put.expires.as_deref(),
             ..Sent::new(operation, &put.condition, options)
         });
-        self.send_lines(lines.collect(), options).await.map(only_answers)
+        self.transport
+            .send_lines(lines.collect(), options)
+            .await
+            .map(only_answers)
     }
+}
 
+impl Transport {
     async fn send_lines(&self, lines: Vec<Sent<'_>>, options: &Options) -> Result<Vec<(Answer, Served)>, Error> {
         let (mut answers, mut body) = (Vec::with_capacity(lines.len()), Vec::new());
         for (index, line) in lines.iter().enumerate() {
@@ -223,23 +229,15 @@ impl Client {
         {
             Kind::GuardedWrite
         } else if lines.iter().any(|line| line.operation.is_write()) {
-            write_kind(options)
+            Kind::of_write(options)
         } else {
             Kind::Read
         };
-        let call = Call {
-            kind,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"))]),
-            body: body.into(),
-            // A short timeout is meant for one operation.
-            timeout: options
-                .timeout
-                .filter(|timeout| *timeout > self.transport.policy.attempt),
-            deadline: options.deadline,
-            attempts: options.attempts,
-            ..call("batch".to_owned(), Method::POST, "/v1/batch".to_owned())
-        };
-        let reply = self.transport.call(call).await?.expect_success()?;
+        let call = Call::new("batch", Method::POST, "/v1/batch").kind(kind);
+        let mut call = call.body("application/x-ndjson", body).within(options);
+        // A short timeout is meant for one operation.
+        call.timeout.take_if(|timeout| *timeout <= self.policy.attempt);
+        let reply = self.succeed(call).await?;
         let results = reply.body.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
         match results.map(Answer::decode).collect::<Result<Vec<_>, _>>() {
             Ok(answers) if answers.len() == lines.len() => Ok(answers

@@ -1,14 +1,14 @@
 //! Declares, lists and deletes buckets.
 
 use annulus_api::Bucket;
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 use serde::Deserialize;
 
 use crate::{
-    client::{Client, call},
+    call::Call,
+    client::Client,
     error::Error,
-    path,
-    transport::{Call, Kind, Reply},
+    transport::{Reply, Transport},
 };
 
 /// The buckets of a cluster.
@@ -27,7 +27,7 @@ impl Client {
     /// # Errors
     /// The status is 409 if the bucket contains keys, and their type or `consistency` would change, or they would lose copies.
     pub async fn declare_bucket(&self, name: &str, bucket: &Bucket) -> Result<(), Error> {
-        self.send_declaration(name, bucket).await.map(drop)
+        declare(&self.transport, name, bucket).await.map(drop)
     }
 
     /// The same as [`declare_bucket`](Self::declare_bucket), but returns the stored declaration. Its `change` names the move that it has begun.
@@ -35,27 +35,7 @@ impl Client {
     /// # Errors
     /// As `declare_bucket`.
     pub async fn put_bucket(&self, name: &str, bucket: &Bucket) -> Result<Bucket, Error> {
-        self.send_declaration(name, bucket).await?.expect_json()
-    }
-
-    async fn send_declaration(&self, name: &str, bucket: &Bucket) -> Result<Reply, Error> {
-        let operation = format!("declare bucket {name}");
-        path::writable(&operation, name)?;
-        let body =
-            serde_json::to_vec(&declarable(bucket)).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let call = Call {
-            kind: Kind::Write,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..bucket_call(operation, Method::PUT, name)?
-        };
-        let reply = self.transport.call(call).await?.expect_success()?;
-        if bucket.consistency.is_some() {
-            self.transport.kinds.learn_declaration(name, bucket);
-        } else if let Ok(stored) = serde_json::from_slice(&reply.body) {
-            self.transport.kinds.learn_declaration(name, &stored);
-        }
-        Ok(reply)
+        declare(&self.transport, name, bucket).await?.expect_json()
     }
 
     /// Returns a bucket's declaration.
@@ -63,8 +43,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if the bucket is not declared.
     pub async fn bucket(&self, name: &str) -> Result<Bucket, Error> {
-        let call = bucket_call(format!("bucket {name}"), Method::GET, name)?;
-        let bucket: Bucket = self.transport.call(call).await?.expect_json()?;
+        let call = Call::named(format!("bucket {name}"), Method::GET, "bucket", name)?;
+        let bucket: Bucket = self.transport.json(call).await?;
         self.transport.kinds.learn_declaration(name, &bucket);
         Ok(Bucket {
             name: name.to_owned(),
@@ -77,15 +57,8 @@ impl Client {
     /// # Errors
     /// The status is 409 if the bucket contains keys.
     pub async fn delete_bucket(&self, name: &str) -> Result<(), Error> {
-        let call = bucket_call(format!("delete bucket {name}"), Method::DELETE, name)?;
-        self.transport
-            .call(Call {
-                kind: Kind::Write,
-                ..call
-            })
-            .await?
-            .expect_success()
-            .map(drop)
+        let call = Call::named(format!("delete bucket {name}"), Method::DELETE, "bucket", name)?;
+        self.transport.change(call).await.map(drop)
     }
 
     /// Returns all buckets that are declared or hold keys. See [`all_buckets`](Self::all_buckets) if none may be missing.
@@ -101,7 +74,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time.
     pub async fn all_buckets(&self) -> Result<Buckets, Error> {
-        self.fetch("list buckets", "/v1/buckets".to_owned()).await
+        self.transport.fetch("list buckets", "/v1/buckets").await
     }
 }
 
@@ -120,10 +93,15 @@ fn declarable(bucket: &Bucket) -> Bucket {
     bucket
 }
 
-pub(crate) fn bucket_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
-    let path = format!(
-        "/v1/buckets/{}",
-        path::bucket(name).map_err(|why| Error::invalid(&operation, why))?
-    );
-    Ok(call(operation, method, path))
+async fn declare(transport: &Transport, name: &str, bucket: &Bucket) -> Result<Reply, Error> {
+    let call = Call::named(format!("declare bucket {name}"), Method::PUT, "bucket", name)?;
+    let reply = transport
+        .change(call.writing_to(name)?.json(&declarable(bucket))?)
+        .await?;
+    if bucket.consistency.is_some() {
+        transport.kinds.learn_declaration(name, bucket);
+    } else if let Ok(stored) = serde_json::from_slice(&reply.body) {
+        transport.kinds.learn_declaration(name, &stored);
+    }
+    Ok(reply)
 }

@@ -9,7 +9,7 @@ use crate::{
     credentials::{Credentials, Given, TokenSource},
     error::Error,
     nodes::Nodes,
-    transport::{RetryPolicy, Transport},
+    transport::{OnUnreached, RetryPolicy, Transport},
 };
 
 /// Configures the retries, time limits and credentials of a [`Client`].
@@ -27,6 +27,7 @@ use crate::{
 pub struct Builder {
     policy: RetryPolicy,
     credentials: Given,
+    on_unreached: Option<OnUnreached>,
 }
 
 impl Builder {
@@ -40,6 +41,7 @@ impl Builder {
         Builder {
             policy,
             credentials: Given::default(),
+            on_unreached: None,
         }
     }
 
@@ -68,6 +70,14 @@ impl Builder {
     #[must_use]
     pub fn pause(mut self, first: Duration, longest: Duration) -> Self {
         self.policy.pause = (first, longest);
+        self
+    }
+
+    /// Calls `report` after a change of a bucket or a link that some nodes have not confirmed, with the name of the request and those of the nodes.
+    /// A node that runs but is cut off uses the old settings until it reaches the others. [`Client::delete_link`] returns these nodes instead.
+    #[must_use]
+    pub fn on_unreached(mut self, report: fn(&str, &[String])) -> Self {
+        self.on_unreached = Some(report);
         self
     }
 
@@ -136,7 +146,12 @@ impl Builder {
             Credentials::load_token(given)
         };
         let credentials = Arc::new(credentials.map_err(Error::credentials)?);
-        Ok(Client::over(Transport::new(nodes, self.policy, credentials)))
+        Ok(Client::over(Transport::new(
+            nodes,
+            self.policy,
+            credentials,
+            self.on_unreached,
+        )))
     }
 
     /// Creates a client of one node of another client's cluster, at an address such as [`Member::http`](crate::Member::http). It has the
@@ -149,6 +164,11 @@ impl Builder {
         let scheme = nodes.scheme();
         let node =
             Nodes::parse([format!("{scheme}://{address}")], &scheme).map_err(|why| Error::invalid("client", why))?;
-        Ok(Client::over(Transport::new(node, self.policy, Arc::clone(credentials))))
+        Ok(Client::over(Transport::new(
+            node,
+            self.policy,
+            Arc::clone(credentials),
+            self.on_unreached,
+        )))
     }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, header::CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 
 use crate::{
-    client::{Client, guard_headers, header, key_path, named, write_call},
+    call::Call,
+    client::Client,
     error::Error,
     options::{OnUnknown, Options},
-    path,
     touch::lifetime,
     value::{Condition, Context, Written},
 };
@@ -37,14 +37,37 @@ pub enum Change {
 }
 
 impl Change {
-    fn name(&self) -> &'static str {
+    fn call(&self, bucket: &str, key: &[u8]) -> Result<Call, Error> {
+        let call = |op, body: &Bytes| {
+            Call::operation(op, bucket, key).map(|call| Call {
+                body: body.clone(),
+                ..call
+            })
+        };
         match self {
-            Change::Increment(_) => "increment",
-            Change::Add(_) => "add",
-            Change::Remove(_) => "remove",
-            Change::Set { .. } => "set",
-            Change::Unset(_) => "unset",
+            Change::Increment(by) => Ok(call("increment", &Bytes::new())?.parameter("by", by.to_string())),
+            Change::Add(element) => call("add", element),
+            Change::Remove(element) => call("remove", element),
+            Change::Set {
+                field,
+                value,
+                content_type,
+            } => call("set", value)?.parameter("field", field).header(
+                CONTENT_TYPE,
+                "content type",
+                content_type.as_deref(),
+            ),
+            Change::Unset(field) => Ok(call("unset", &Bytes::new())?.parameter("field", field)),
         }
+    }
+
+    /// A second increment would count again.
+    fn options(&self, given: &Options) -> Options {
+        let mut options = given.clone();
+        if let Change::Increment(_) = self {
+            options.on_unknown = OnUnknown::Report;
+        }
+        options
     }
 }
 
@@ -71,7 +94,13 @@ impl Client {
         context: Option<&Context>,
         options: &Options,
     ) -> Result<Written, Error> {
-        self.change_for((bucket, key.as_ref()), change, None, context, options)
+        // An increment takes no condition.
+        let context = context.filter(|context| !context.is_strong());
+        let call = change
+            .call(bucket, key.as_ref())?
+            .guarded(context, &Condition::Always)?;
+        self.scope
+            .write(&self.transport, bucket, call, &change.options(options))
             .await
     }
 
@@ -90,54 +119,9 @@ impl Client {
         ttl: Option<Duration>,
         options: &Options,
     ) -> Result<Written, Error> {
-        let place = (bucket, key.as_ref());
-        self.change_for(place, &Change::Increment(by), ttl, None, options).await
-    }
-
-    async fn change_for(
-        &self,
-        (bucket, key): (&str, &[u8]),
-        change: &Change,
-        ttl: Option<Duration>,
-        context: Option<&Context>,
-        options: &Options,
-    ) -> Result<Written, Error> {
-        let operation = named(change.name(), bucket, key);
-        let invalid = |why| Error::invalid(&operation, why);
-        // An increment takes no condition.
-        let context = context.filter(|context| !context.is_strong());
-        let mut headers: HeaderMap = guard_headers(context, &Condition::Always).map_err(invalid)?;
-        let mut path = key_path(&operation, path::writable(&operation, bucket)?, key)?;
-        path::parameter(&mut path, "op", change.name());
-        if let Some(ttl) = ttl {
-            path::parameter(&mut path, "ttl", lifetime(ttl));
-        }
-        let mut options = options.clone();
-        let mut body = Bytes::new();
-        match change {
-            Change::Increment(by) => {
-                path::parameter(&mut path, "by", by.to_string());
-                options.on_unknown = OnUnknown::Report;
-            }
-            Change::Add(element) | Change::Remove(element) => body = element.clone(),
-            Change::Set {
-                field,
-                value,
-                content_type,
-            } => {
-                path::parameter(&mut path, "field", field);
-                if let Some(content_type) = content_type {
-                    headers.insert(CONTENT_TYPE, header("content type", content_type).map_err(invalid)?);
-                }
-                body = value.clone();
-            }
-            Change::Unset(field) => path::parameter(&mut path, "field", field),
-        }
-        self.write(
-            bucket,
-            write_call(operation, Method::POST, path, headers, body),
-            &options,
-        )
-        .await
+        let call = Call::operation("increment", bucket, key.as_ref())?;
+        let call = call.optional("ttl", ttl.map(lifetime)).parameter("by", by.to_string());
+        let options = Change::Increment(by).options(options);
+        self.scope.write(&self.transport, bucket, call, &options).await
     }
 }

@@ -5,18 +5,18 @@ use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc, time::Duration};
 
 use annulus_api::JsonKey;
 use bytes::{Bytes, BytesMut};
-use http::Method;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::{
-    client::{Client, call},
+    call::{Call, Kind},
+    client::Client,
     encoding::{self},
     error::{Cause, Error},
     path,
     problem::Problem,
-    transport::{Call, Kind, MAX_ANSWER_BYTES, Transport, innermost},
+    transport::{MAX_ANSWER_BYTES, Transport, innermost},
     value::{Context, Served},
 };
 
@@ -387,10 +387,7 @@ impl Feed {
                 format!("{}ms", heartbeat(&self.transport).as_millis()),
             );
         }
-        let call = Call {
-            kind: Kind::Stream,
-            ..call(self.operation.clone(), Method::GET, path)
-        };
+        let call = Call::get(&self.operation, path).kind(Kind::Stream);
         let mut reply = self.transport.call(call).await?;
         let Some(body) = reply.stream.take() else {
             return Err(reply.refused());

@@ -1,15 +1,14 @@
 //! Named consumers of change feeds, whose positions the cluster stores.
 
 use annulus_api::JsonKey;
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    call::Call,
     changes::{Part, Since},
-    client::{Client, call},
+    client::Client,
     error::Error,
-    path,
-    transport::{Call, Kind},
 };
 
 /// A named consumer of a change feed. The cluster stores its position, and keeps the changes that it has not read, within limits.
@@ -64,15 +63,8 @@ impl Client {
     /// # Errors
     /// The status is 400 if the token belongs to another bucket.
     pub async fn put_consumer(&self, name: &str, consumer: &Consumer) -> Result<Consumer, Error> {
-        let operation = format!("put consumer {name}");
-        let body = serde_json::to_vec(consumer).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let call = Call {
-            kind: Kind::Write,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..consumer_call(operation, Method::PUT, name)?
-        };
-        self.transport.call(call).await?.expect_json()
+        let call = Call::named(format!("put consumer {name}"), Method::PUT, "consumer", name)?;
+        self.transport.json(call.json(consumer)?).await
     }
 
     /// Returns a consumer of a change feed.
@@ -80,8 +72,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is none with this name.
     pub async fn consumer(&self, name: &str) -> Result<Consumer, Error> {
-        let call = consumer_call(format!("consumer {name}"), Method::GET, name)?;
-        self.transport.call(call).await?.expect_json()
+        let call = Call::named(format!("consumer {name}"), Method::GET, "consumer", name)?;
+        self.transport.json(call).await
     }
 
     /// Deletes a consumer of a change feed.
@@ -89,11 +81,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is none with this name.
     pub async fn delete_consumer(&self, name: &str) -> Result<(), Error> {
-        let call = Call {
-            kind: Kind::Write,
-            ..consumer_call(format!("delete consumer {name}"), Method::DELETE, name)?
-        };
-        self.transport.call(call).await?.expect_success().map(drop)
+        let call = Call::named(format!("delete consumer {name}"), Method::DELETE, "consumer", name)?;
+        self.transport.succeed(call).await.map(drop)
     }
 
     /// Returns all consumers of change feeds.
@@ -105,14 +94,7 @@ impl Client {
         struct Consumers {
             consumers: Vec<Consumer>,
         }
-        let call = call("list consumers".to_owned(), Method::GET, "/v1/consumers".to_owned());
-        let all: Consumers = self.transport.call(call).await?.expect_json()?;
+        let all: Consumers = self.transport.fetch("list consumers", "/v1/consumers").await?;
         Ok(all.consumers)
     }
-}
-
-fn consumer_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
-    // The rules for names are those of buckets.
-    let name = path::bucket(name).map_err(|why| Error::invalid(&operation, why.replace("bucket", "consumer")))?;
-    Ok(call(operation, method, format!("/v1/consumers/{name}")))
 }

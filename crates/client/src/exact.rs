@@ -1,15 +1,15 @@
 //! Reads and writes for programs that copy keys exactly, such as `annulus export` and `annulus import`.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode};
+use http::{Method, StatusCode};
 use serde::Deserialize;
 
 use crate::{
     answer::Sibling,
-    client::{Client, guard_headers, key_path, named, write_call},
+    call::{Call, KEYS},
+    client::Client,
     error::Error,
     options::Options,
-    path,
     value::{Condition, Context, Value, Written},
 };
 
@@ -39,10 +39,8 @@ impl Client {
             parts: Vec<Sibling>,
             lineage: Option<String>,
         }
-        let operation = named(Method::GET, bucket, key.as_ref());
-        let mut path = key_path(&operation, bucket, key.as_ref())?;
-        path::parameter(&mut path, "siblings", "exact");
-        let reply = self.read_path(operation, Method::GET, path, options).await?;
+        let call = Call::of_key("GET", Method::GET, KEYS, bucket, key.as_ref())?.parameter("siblings", "exact");
+        let reply = self.scope.read(&self.transport, call, options).await?;
         let body = if reply.status == StatusCode::NOT_FOUND && reply.is_about_a_key() {
             Body::default()
         } else {
@@ -72,7 +70,8 @@ impl Client {
         to: i128,
         options: &Options,
     ) -> Result<Written, Error> {
-        self.reset(bucket, key.as_ref(), to, &[], options).await
+        let call = Call::operation("reset", bucket, key.as_ref())?.parameter("to", to.to_string());
+        self.scope.write(&self.transport, bucket, call, options).await
     }
 
     /// Like [`reset_counter`](Self::reset_counter), for the part of a counter that expires at this time, in the format of [`Value::expires`], or
@@ -89,16 +88,10 @@ impl Client {
         lineage: Option<&str>,
         options: &Options,
     ) -> Result<Written, Error> {
-        let part = expires.map_or(("ttl", "never"), |expires| ("expires", expires));
-        let lineage = lineage.map(|lineage| ("lineage", lineage));
-        self.reset(
-            bucket,
-            key.as_ref(),
-            to,
-            &Vec::from_iter([part].into_iter().chain(lineage)),
-            options,
-        )
-        .await
+        let (name, end) = expires.map_or(("ttl", "never"), |expires| ("expires", expires));
+        let call = Call::operation("reset", bucket, key.as_ref())?.parameter("to", to.to_string());
+        let call = call.parameter(name, end).optional("lineage", lineage);
+        self.scope.write(&self.transport, bucket, call, options).await
     }
 
     /// Gives a counter, a set or a map new contents in one step, if it has not changed since it was `read`.
@@ -117,41 +110,11 @@ impl Client {
         read: &Exact,
         options: &Options,
     ) -> Result<Written, Error> {
-        let operation = named("replace", bucket, key.as_ref());
-        let mut path = key_path(&operation, path::writable(&operation, bucket)?, key.as_ref())?;
-        path::parameter(&mut path, "op", "replace");
-        if let Some(lineage) = lineage {
-            path::parameter(&mut path, "lineage", lineage);
-        }
         let etag = read.values.first().and_then(|value| value.etag.clone());
         let condition = etag.map_or(Condition::Absent, Condition::Matches);
-        let headers = guard_headers(Some(&read.context), &condition).map_err(|why| Error::invalid(&operation, why))?;
-        self.write(
-            bucket,
-            write_call(operation, Method::POST, path, headers, contents),
-            options,
-        )
-        .await
-    }
-
-    async fn reset(
-        &self,
-        bucket: &str,
-        key: &[u8],
-        to: i128,
-        parameters: &[(&str, &str)],
-        options: &Options,
-    ) -> Result<Written, Error> {
-        let operation = named("reset", bucket, key);
-        let mut path = key_path(&operation, path::writable(&operation, bucket)?, key)?;
-        for (name, value) in [("op", "reset"), ("to", &to.to_string())].iter().chain(parameters) {
-            path::parameter(&mut path, name, value);
-        }
-        self.write(
-            bucket,
-            write_call(operation, Method::POST, path, HeaderMap::new(), Bytes::new()),
-            options,
-        )
-        .await
+        let call = Call::operation("replace", bucket, key.as_ref())?.optional("lineage", lineage);
+        let mut call = call.guarded(Some(&read.context), &condition)?;
+        call.body = contents;
+        self.scope.write(&self.transport, bucket, call, options).await
     }
 }

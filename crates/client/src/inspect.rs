@@ -4,11 +4,7 @@ use annulus_api::{BucketSize, BucketSizes, ClusterEvents, Explanation, History, 
 use bytes::Bytes;
 use http::Method;
 
-use crate::{
-    client::{Client, call, named},
-    error::Error,
-    path,
-};
+use crate::{call::Call, client::Client, error::Error};
 
 impl Client {
     /// Compares all copies of a key. Unlike a read, this repairs nothing.
@@ -16,9 +12,8 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or a node refused the request. A missing key is not an error.
     pub async fn explain(&self, bucket: &str, key: impl AsRef<[u8]>) -> Result<Explanation, Error> {
-        let operation = named("explain", bucket, key.as_ref());
-        let path = path::key("/v1/explain", bucket, key.as_ref()).map_err(|why| Error::invalid(&operation, why))?;
-        self.fetch(&operation, path).await
+        let call = Call::of_key("explain", Method::GET, "/v1/explain", bucket, key.as_ref())?;
+        self.transport.json(call).await
     }
 
     /// Returns what all nodes report about themselves, and what needs attention.
@@ -26,7 +21,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the account may not monitor.
     pub async fn overview(&self) -> Result<Overview, Error> {
-        self.fetch("overview", "/v1/overview".to_owned()).await
+        self.transport.fetch("overview", "/v1/overview").await
     }
 
     /// Returns the load of the last hour: that of the node with this name, or the sum of all nodes.
@@ -34,11 +29,8 @@ impl Client {
     /// # Errors
     /// If no node answered in time, the account may not monitor, or no member has this name.
     pub async fn history(&self, node: Option<&str>) -> Result<History, Error> {
-        let mut path = "/v1/history".to_owned();
-        if let Some(node) = node {
-            path::parameter(&mut path, "node", node);
-        }
-        self.fetch("get the history", path).await
+        let call = Call::get("get the history", "/v1/history");
+        self.transport.json(call.optional("node", node)).await
     }
 
     /// Returns what the node that answers has seen happen in the cluster. To choose that node, use a client with only its URL.
@@ -46,7 +38,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the account may not monitor.
     pub async fn events(&self) -> Result<ClusterEvents, Error> {
-        self.fetch("list the events", "/v1/events".to_owned()).await
+        self.transport.fetch("list the events", "/v1/events").await
     }
 
     /// Estimates the sizes of buckets from samples of their keys.
@@ -54,7 +46,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the account may not monitor.
     pub async fn bucket_sizes(&self) -> Result<Vec<BucketSize>, Error> {
-        let BucketSizes { buckets } = self.fetch("estimate the sizes", "/v1/sizes".to_owned()).await?;
+        let BucketSizes { buckets } = self.transport.fetch("estimate the sizes", "/v1/sizes").await?;
         Ok(buckets)
     }
 
@@ -63,8 +55,8 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the client is no administrator.
     pub async fn recording(&self) -> Result<Bytes, Error> {
-        let call = call("recording".to_owned(), Method::GET, "/v1/recording".to_owned());
-        Ok(self.transport.call(call).await?.expect_success()?.body)
+        let call = Call::get("recording", "/v1/recording");
+        Ok(self.transport.succeed(call).await?.body)
     }
 
     /// Returns the regions, and how far each is behind the region of the node that answers. To choose that, use a client with the URL of only
@@ -73,7 +65,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the cluster has not formed.
     pub async fn regions(&self) -> Result<Vec<Region>, Error> {
-        let Regions { regions } = self.fetch("list the regions", "/v1/regions".to_owned()).await?;
+        let Regions { regions } = self.transport.fetch("list the regions", "/v1/regions").await?;
         Ok(regions)
     }
 
@@ -82,6 +74,6 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the cluster has not formed.
     pub async fn traffic(&self) -> Result<Traffic, Error> {
-        self.fetch("get the traffic", "/v1/traffic".to_owned()).await
+        self.transport.fetch("get the traffic", "/v1/traffic").await
     }
 }

@@ -53,6 +53,7 @@ mod backup;
 mod batch;
 mod buckets;
 mod builder;
+mod call;
 mod change;
 mod changes;
 mod client;
@@ -75,6 +76,7 @@ mod path;
 mod pool;
 mod problem;
 mod ring;
+mod scope;
 mod timing;
 mod tls;
 mod touch;
@@ -94,6 +96,8 @@ pub use annulus_api::{
     RingChangeStatus, RingPlan, Security, Storage, StoredVersion, Survives, Traffic, Verified, Waiting,
 };
 pub use atomic::{Committed, Line, LineResult};
+#[doc(hidden)]
+pub use backup::BackupRequests;
 pub use batch::{Answer, Operation};
 pub use buckets::Buckets;
 pub use builder::Builder;

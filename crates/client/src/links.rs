@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use annulus_api::{ALL_BUCKETS, Link, LinkSettings, Links};
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::{Method, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
 
 use crate::{
-    accounts::unreached,
-    client::{Client, call},
+    call::{Call, Kind},
+    client::Client,
     error::{Cause, Error},
     path,
-    transport::{Call, Kind, MAX_ANSWER_BYTES, innermost},
+    transport::{MAX_ANSWER_BYTES, Transport, innermost},
 };
 
 /// What [`Client::repair_link`] does with a key that differs.
@@ -30,14 +30,8 @@ impl Client {
     /// # Errors
     /// The status is 400 if a link of this name has other buckets.
     pub async fn put_link(&self, name: &str, settings: &LinkSettings) -> Result<Link, Error> {
-        let operation = format!("put link {name}");
-        let body = serde_json::to_vec(settings).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let call = Call {
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..link_call(operation, Method::PUT, name)?
-        };
-        self.transport.call(call).await?.expect_json()
+        let call = Call::named(format!("put link {name}"), Method::PUT, "link", name)?;
+        self.transport.change(call.json(settings)?).await?.expect_json()
     }
 
     /// Returns a link.
@@ -45,8 +39,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is none with this name.
     pub async fn link(&self, name: &str) -> Result<Link, Error> {
-        let call = link_call(format!("link {name}"), Method::GET, name)?;
-        self.transport.call(call).await?.expect_json()
+        let call = Call::named(format!("link {name}"), Method::GET, "link", name)?;
+        self.transport.json(call).await
     }
 
     /// Returns all links, sorted by name.
@@ -54,8 +48,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time.
     pub async fn links(&self) -> Result<Vec<Link>, Error> {
-        let call = call("list links".to_owned(), Method::GET, "/v1/links".to_owned());
-        let all: Links = self.transport.call(call).await?.expect_json()?;
+        let all: Links = self.transport.fetch("list links", "/v1/links").await?;
         Ok(all.links)
     }
 
@@ -64,7 +57,7 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn promote_link(&self, name: &str) -> Result<Link, Error> {
-        self.post_link("promote", name, "").await
+        post(&self.transport, "promote", name, None).await
     }
 
     /// Lets a link compare all keys with its source, and fetch missing ones. Returns at once. The result is in [`Link::verified`] once
@@ -73,7 +66,7 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn verify_link(&self, name: &str) -> Result<Link, Error> {
-        self.post_link("verify", name, "").await
+        post(&self.transport, "verify", name, None).await
     }
 
     /// Like [`verify_link`](Self::verify_link), but first resolves the differences.
@@ -82,10 +75,10 @@ impl Client {
     /// The status is 404 if there is no link with this name.
     pub async fn repair_link(&self, name: &str, keep: Keep) -> Result<Link, Error> {
         let keep = match keep {
-            Keep::Source => "&keep=source",
-            Keep::Both => "&keep=both",
+            Keep::Source => "source",
+            Keep::Both => "both",
         };
-        self.post_link("repair", name, keep).await
+        post(&self.transport, "repair", name, Some(keep)).await
     }
 
     /// Lets a link bring all writes that any node of its source has now. Returns at once. It has them once [`Link::checking`] is `None`.
@@ -93,13 +86,7 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn drain_link(&self, name: &str) -> Result<Link, Error> {
-        self.post_link("drain", name, "").await
-    }
-
-    async fn post_link(&self, op: &str, name: &str, more: &str) -> Result<Link, Error> {
-        let mut call = link_call(format!("{op} link {name}"), Method::POST, name)?;
-        call.path += &format!("?op={op}{more}");
-        self.transport.call(call).await?.expect_json()
+        post(&self.transport, "drain", name, None).await
     }
 
     /// Ends a link. The bucket keeps its keys.
@@ -109,8 +96,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no link with this name.
     pub async fn delete_link(&self, name: &str) -> Result<Vec<String>, Error> {
-        let call = link_call(format!("remove link {name}"), Method::DELETE, name)?;
-        Ok(unreached(&self.transport.call(call).await?.expect_success()?))
+        let call = Call::named(format!("remove link {name}"), Method::DELETE, "link", name)?;
+        Ok(self.transport.succeed(call).await?.unreached())
     }
 
     /// The same as [`Client::delete_link`], without the nodes that may still run the link.
@@ -139,13 +126,9 @@ impl Client {
         let bucket = bucket.map(path::bucket).transpose();
         let bucket = bucket.map_err(|why| Error::invalid(&operation, why))?;
         let path = bucket.map_or("/v1/follow".to_owned(), |bucket| format!("/v1/follow/{bucket}"));
-        let call = Call {
-            kind: Kind::Stream,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]),
-            body,
-            ..call(operation, Method::POST, path)
-        };
-        let reply = self.transport.call(call).await?.expect_success()?;
+        let call = Call::new(operation, Method::POST, path);
+        let call = call.kind(Kind::Stream).body(media_type, body);
+        let reply = self.transport.succeed(call).await?;
         let failed = |cause| Error::at(&reply.operation, &reply.node, cause);
         let is_expected = reply.headers.get(CONTENT_TYPE).is_some_and(|sent| sent == media_type);
         let Some(mut stream) = reply.stream.filter(|_| is_expected) else {
@@ -168,11 +151,8 @@ impl Client {
     }
 }
 
-fn link_call(operation: String, method: Method, name: &str) -> Result<Call, Error> {
-    // The rules for names are those of buckets.
-    let name = path::bucket(name).map_err(|why| Error::invalid(&operation, why.replace("bucket", "link")))?;
-    Ok(Call {
-        kind: if method == Method::GET { Kind::Read } else { Kind::Write },
-        ..call(operation, method, format!("/v1/links/{name}"))
-    })
+async fn post(transport: &Transport, op: &str, name: &str, keep: Option<&str>) -> Result<Link, Error> {
+    let call = Call::named(format!("{op} link {name}"), Method::POST, "link", name)?;
+    let call = call.kind(Kind::Write).parameter("op", op).optional("keep", keep);
+    transport.change(call).await?.expect_json()
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{Method, StatusCode, header::IF_NONE_MATCH};
+use http::{StatusCode, header::IF_NONE_MATCH};
 use tokio::{
     sync::{oneshot, watch},
     task::JoinHandle,
@@ -12,14 +12,14 @@ use tokio::{
 
 use crate::{
     Consistency,
-    client::{Client, call, header, key_path, named},
+    call::{Call, KEYS, named},
+    client::Client,
     error::{Cause, Error},
     once::random_id,
     options::Options,
     path,
     problem::Outcome,
     touch::lifetime,
-    transport::Call,
     value::{Condition, Context, Put, Read, Value},
 };
 
@@ -127,10 +127,12 @@ impl Client {
                 "the bucket is not strong, so two clients could hold the lock; declare one with consistency strong";
             return Err(Error::invalid(operation, why));
         }
+        let mut client = self.clone();
+        // A session sends one request at a time, so renewals would wait for others.
+        client.scope.session = None;
         let place = Place {
-            // A session sends one request at a time, so renewals would wait for others.
-            client: self.outside_session(),
-            path: key_path(&operation, bucket, key.as_ref())?,
+            client,
+            path: path::key(KEYS, bucket, key.as_ref()).map_err(|why| Error::invalid(&operation, why))?,
             bucket: bucket.to_owned(),
             key: key.as_ref().to_vec(),
             operation,
@@ -254,17 +256,17 @@ impl Place {
     async fn await_change(&self, holder: &Value, wait: Duration) -> Result<Option<Read>, Error> {
         let transport = &self.client.transport;
         let limit = wait + transport.policy.attempt;
-        let mut call = Call {
+        let call = Call {
             timeout: Some(limit),
             deadline: Some(limit),
             // Another attempt would wait for the whole time again.
             attempts: Some(1),
-            ..call(self.operation.clone(), Method::GET, self.path.clone())
+            ..Call::get(&self.operation, &self.path)
         };
-        path::parameter(&mut call.path, "wait", lifetime(wait));
-        let etag = header("entity tag", holder.etag.as_deref().unwrap_or_default());
-        let etag = etag.map_err(|why| Error::invalid(&self.operation, why))?;
-        call.headers.insert(IF_NONE_MATCH, etag);
+        let etag = holder.etag.as_deref().unwrap_or_default();
+        let call = call
+            .parameter("wait", lifetime(wait))
+            .header(IF_NONE_MATCH, "entity tag", Some(etag))?;
         let reply = transport.call(call).await?;
         if reply.status == StatusCode::NOT_MODIFIED {
             return Ok(None);

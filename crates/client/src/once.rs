@@ -8,18 +8,14 @@ use std::{
 };
 
 use annulus_api::{Bucket, Consistency};
-use http::{
-    HeaderValue, Method, StatusCode,
-    header::{IF_MATCH, IF_NONE_MATCH},
-};
+use http::{HeaderValue, Method, StatusCode};
 use rand::RngExt;
 
 use crate::{
-    buckets::bucket_call,
-    client::header,
+    call::Call,
     error::Error,
     options::Options,
-    transport::{Call, Reply, Transport},
+    transport::{Reply, Transport},
 };
 
 const KEY: &str = "idempotency-key";
@@ -82,11 +78,10 @@ impl Transport {
                 random_id()
             }
         };
-        let key = header("idempotency key", &key).map_err(|why| Error::invalid(&call.operation, why))?;
-        call.headers.insert(KEY, key);
+
         call.deadline = Some(deadline);
         call.once_in = Some(bucket.to_owned());
-        Ok(call)
+        call.header(KEY, "idempotency key", Some(&key))
     }
 
     /// Whether the nodes would recognise a write that may have taken effect, if it is sent again.
@@ -96,10 +91,10 @@ impl Transport {
         };
         let was_strong = self.kinds.is_strong(bucket);
         // If the bucket has become eventual since, the condition still prevents a second write.
-        if was_strong && (call.headers.contains_key(IF_MATCH) || call.headers.contains_key(IF_NONE_MATCH)) {
+        if was_strong && call.has_condition() {
             return true;
         }
-        let Ok(question) = bucket_call(call.operation.clone(), Method::GET, bucket) else {
+        let Ok(question) = Call::named(call.operation.clone(), Method::GET, "bucket", bucket) else {
             return false;
         };
         // Most buckets are eventual, and their errors must not come much later because of this question.

@@ -3,16 +3,10 @@
 use std::collections::BTreeMap;
 
 use annulus_api::{Bucket, Conflicts, Consistency, Durability, Quorum};
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 use serde::{Serialize, Serializer};
 
-use crate::{
-    buckets::bucket_call,
-    client::Client,
-    error::Error,
-    path,
-    transport::{Call, Kind},
-};
+use crate::{call::Call, client::Client, error::Error};
 
 /// What happens to one setting of a bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,19 +95,9 @@ impl Client {
     /// # Errors
     /// The status is 409 if the bucket contains keys, and their type or `consistency` would change, or they would lose copies without `confirm`.
     pub async fn set_bucket(&self, name: &str, patch: &BucketPatch) -> Result<Bucket, Error> {
-        let operation = format!("set bucket {name}");
-        path::writable(&operation, name)?;
-        let body = serde_json::to_vec(patch).map_err(|error| Error::invalid(&operation, error.to_string()))?;
-        let mut call = Call {
-            kind: Kind::Write,
-            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-            body: body.into(),
-            ..bucket_call(operation, Method::PATCH, name)?
-        };
-        if patch.confirm {
-            path::parameter(&mut call.path, "confirm", "true");
-        }
-        let bucket = self.transport.call(call).await?.expect_json()?;
+        let call = Call::named(format!("set bucket {name}"), Method::PATCH, "bucket", name)?.writing_to(name)?;
+        let call = call.json(patch)?.optional("confirm", patch.confirm.then_some("true"));
+        let bucket = self.transport.change(call).await?.expect_json()?;
         self.transport.kinds.learn_declaration(name, &bucket);
         Ok(bucket)
     }

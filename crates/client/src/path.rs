@@ -4,8 +4,6 @@ use std::fmt::Write as _;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::error::Error;
-
 /// Bytes to escape in a query parameter: all but the "unreserved" ones of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Bytes to escape in a key. Slashes are kept.
@@ -20,16 +18,6 @@ pub(crate) fn bucket(name: &str) -> Result<&str, String> {
         return Err(format!(
             "invalid bucket name {name:?}: use 1 to {MAX_BUCKET_BYTES} characters of a-z A-Z 0-9 . _ -"
         ));
-    }
-    Ok(name)
-}
-
-/// Refuses to write to the buckets `.` and `..`. Proxies resolve such parts of a path, so the request would reach something else. Keys that
-/// are stored there can still be read and deleted.
-pub(crate) fn writable<'b>(operation: &str, name: &'b str) -> Result<&'b str, Error> {
-    if matches!(name, "." | "..") {
-        let why = format!("invalid bucket name {name:?}: it has a meaning in paths");
-        return Err(Error::invalid(operation, why));
     }
     Ok(name)
 }
@@ -76,7 +64,8 @@ mod tests {
         for bad in ["", "a/b", "a?b", "é", &"x".repeat(65)] {
             assert!(bucket(bad).is_err(), "{bad:?}");
         }
-        assert!(writable("put", "..").is_err() && writable("put", "...").is_ok());
+        let write = |bucket| crate::call::Call::operation("touch", bucket, b"k");
+        assert!(write("..").is_err() && write("...").is_ok());
         assert!(bucket(&"x".repeat(64)).is_ok());
         assert!(key("/v1/kv", "b", b"").is_err());
     }

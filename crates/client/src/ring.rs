@@ -1,13 +1,12 @@
 //! Shows and changes the members of a cluster, and its ring.
 
 use annulus_api::{Cluster, Location, Ring, RingChange, RingChangeStatus, RingChanges, RingPlan};
-use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
+use http::Method;
 
 use crate::{
-    client::{Client, call, named},
+    call::{Call, Kind},
+    client::Client,
     error::Error,
-    path,
-    transport::{Call, Kind},
 };
 
 impl Client {
@@ -16,7 +15,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.fetch("list the members", "/v1/cluster".to_owned()).await
+        self.transport.fetch("list the members", "/v1/cluster").await
     }
 
     /// Returns the ring: all partitions and their owners.
@@ -24,7 +23,7 @@ impl Client {
     /// # Errors
     /// If no node answered in time, or the cluster has not formed.
     pub async fn ring(&self) -> Result<Ring, Error> {
-        self.fetch("show the ring", "/v1/ring".to_owned()).await
+        self.transport.fetch("show the ring", "/v1/ring").await
     }
 
     /// Returns a key's partition and owners.
@@ -32,9 +31,8 @@ impl Client {
     /// # Errors
     /// As [`ring`](Self::ring).
     pub async fn locate(&self, bucket: &str, key: impl AsRef<[u8]>) -> Result<Location, Error> {
-        let operation = named("locate", bucket, key.as_ref());
-        let path = path::key("/v1/ring", bucket, key.as_ref()).map_err(|why| Error::invalid(&operation, why))?;
-        self.fetch(&operation, path).await
+        let call = Call::of_key("locate", Method::GET, "/v1/ring", bucket, key.as_ref())?;
+        self.transport.json(call).await
     }
 
     /// Returns what a change of the ring would do. Nothing is changed.
@@ -43,7 +41,7 @@ impl Client {
     /// If the change is impossible, or another one is in progress.
     pub async fn plan_ring(&self, change: &RingChange) -> Result<RingPlan, Error> {
         let call = ring_call("plan a change of the ring", "/v1/cluster/plan", change)?;
-        self.transport.call(call).await?.expect_json()
+        self.transport.json(call).await
     }
 
     /// Begins a change of the ring. The returned plan has the change's ID.
@@ -51,11 +49,8 @@ impl Client {
     /// # Errors
     /// As [`plan_ring`](Self::plan_ring). If the outcome is unknown, [`ring_changes`](Self::ring_changes) shows whether it began.
     pub async fn change_ring(&self, change: &RingChange) -> Result<RingPlan, Error> {
-        let call = Call {
-            kind: Kind::GuardedWrite,
-            ..ring_call("change the ring", "/v1/cluster/changes", change)?
-        };
-        self.transport.call(call).await?.expect_json()
+        let call = ring_call("change the ring", "/v1/cluster/changes", change)?;
+        self.transport.json(call.kind(Kind::GuardedWrite)).await
     }
 
     /// Returns the changes of the ring, latest first.
@@ -63,7 +58,7 @@ impl Client {
     /// # Errors
     /// As [`ring`](Self::ring).
     pub async fn ring_changes(&self) -> Result<Vec<RingChangeStatus>, Error> {
-        let changes: RingChanges = self.fetch("ring changes", "/v1/cluster/changes".to_owned()).await?;
+        let changes: RingChanges = self.transport.fetch("ring changes", "/v1/cluster/changes").await?;
         Ok(changes.changes)
     }
 
@@ -72,12 +67,8 @@ impl Client {
     /// # Errors
     /// The status is 503 until the cluster has formed, and 400 if more nodes know each other.
     pub async fn init(&self, nodes: usize) -> Result<Cluster, Error> {
-        let call = call(
-            "init".to_owned(),
-            Method::POST,
-            format!("/v1/cluster/init?nodes={nodes}"),
-        );
-        self.transport.call(call).await?.expect_json()
+        let call = Call::new("init", Method::POST, format!("/v1/cluster/init?nodes={nodes}"));
+        self.transport.json(call).await
     }
 
     /// Returns the state of a change of the ring.
@@ -85,7 +76,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no change with this ID.
     pub async fn ring_change(&self, id: &str) -> Result<RingChangeStatus, Error> {
-        self.fetch(&format!("ring change {id}"), change_path(id)?).await
+        let call = Call::get(format!("ring change {id}"), change_path(id)?);
+        self.transport.json(call).await
     }
 
     /// Cancels a change of the ring that has not settled.
@@ -93,11 +85,8 @@ impl Client {
     /// # Errors
     /// The status is 404 if there is no change with this ID, and 409 if it has settled.
     pub async fn cancel_ring_change(&self, id: &str) -> Result<RingChangeStatus, Error> {
-        let call = Call {
-            kind: Kind::Write,
-            ..call(format!("cancel ring change {id}"), Method::DELETE, change_path(id)?)
-        };
-        self.transport.call(call).await?.expect_json()
+        let call = Call::new(format!("cancel ring change {id}"), Method::DELETE, change_path(id)?);
+        self.transport.json(call).await
     }
 }
 
@@ -109,12 +98,7 @@ fn ring_call(operation: &str, path: &str, change: &RingChange) -> Result<Call, E
             return Err(Error::invalid(operation, why));
         }
     }
-    let body = serde_json::to_vec(change).map_err(|error| Error::invalid(operation, error.to_string()))?;
-    Ok(Call {
-        headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
-        body: body.into(),
-        ..call(operation.to_owned(), Method::POST, path.to_owned())
-    })
+    Call::new(operation, Method::POST, path).json(change)
 }
 
 fn change_path(id: &str) -> Result<String, Error> {

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Method;
-
 use crate::{
-    client::{Client, guard_headers, key_path, named, write_call},
+    call::Call,
+    client::Client,
     error::Error,
     options::Options,
-    path,
     value::{Condition, Written},
 };
 
@@ -36,19 +33,11 @@ impl Client {
         condition: &Condition,
         options: &Options,
     ) -> Result<Written, Error> {
-        let operation = named("touch", bucket, key.as_ref());
-        let headers = guard_headers(None, condition).map_err(|why| Error::invalid(&operation, why))?;
-        let mut path = key_path(&operation, path::writable(&operation, bucket)?, key.as_ref())?;
-        path::parameter(&mut path, "op", "touch");
-        path::parameter(&mut path, "ttl", lifetime(ttl));
+        let call = Call::operation("touch", bucket, key.as_ref())?;
+        let call = call.guarded(None, condition)?.parameter("ttl", lifetime(ttl));
         // A second attempt does the same again.
         let options = options.clone().idempotent();
-        self.write(
-            bucket,
-            write_call(operation, Method::POST, path, headers, Bytes::new()),
-            &options,
-        )
-        .await
+        self.scope.write(&self.transport, bucket, call, &options).await
     }
 }
 

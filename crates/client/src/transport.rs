@@ -8,14 +8,16 @@ use std::{
 use annulus_api::Consistency;
 use bytes::Bytes;
 use http::{
-    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    HeaderMap, HeaderValue, Request, StatusCode,
     header::{AUTHORIZATION, RETRY_AFTER},
 };
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use rand::RngExt;
+use serde::de::DeserializeOwned;
 
 use crate::{
+    call::{Call, Kind},
     credentials::{Credentials, failed_handshake},
     error::{Cause, Error},
     nodes::{Node, Nodes},
@@ -34,38 +36,6 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(crate) const TRANSIENT: [u16; 4] = [429, 502, 503, 504];
 /// The pause for a `Retry-After` that is not a number of seconds.
 const UNREADABLE_RETRY_AFTER: Duration = Duration::from_secs(1);
-
-/// The kind of a request, which decides whether a retry is safe.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Asks for the state of a node at this moment. Never retried.
-    Probe,
-    /// Changes nothing. Always safe to retry.
-    Read,
-    /// A read whose successful answer is read while it arrives; see [`Reply::stream`].
-    Stream,
-    /// A write that may be retried although an attempt may have taken effect.
-    Write,
-    /// A write that may be retried only while it is certain that no attempt has written anything, or if the nodes recognise the retry.
-    GuardedWrite,
-}
-
-pub(crate) struct Call {
-    /// The name in error messages, such as `PUT photos/cat.jpg`.
-    pub(crate) operation: String,
-    pub(crate) kind: Kind,
-    pub(crate) method: Method,
-    pub(crate) path: String,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
-    pub(crate) timeout: Option<Duration>,
-    /// Overrides [`RetryPolicy::deadline`].
-    pub(crate) deadline: Option<Duration>,
-    /// Overrides [`RetryPolicy::attempts`].
-    pub(crate) attempts: Option<u32>,
-    /// The bucket of a write that has an idempotency key.
-    pub(crate) once_in: Option<String>,
-}
 
 pub(crate) struct Reply {
     pub(crate) operation: String,
@@ -92,6 +62,9 @@ pub(crate) struct RetryPolicy {
     pub(crate) pause: (Duration, Duration),
 }
 
+/// See [`Builder::on_unreached`](crate::Builder::on_unreached).
+pub(crate) type OnUnreached = fn(&str, &[String]);
+
 pub(crate) struct Transport {
     pub(crate) nodes: Nodes,
     pub(crate) owners: Owners,
@@ -99,21 +72,28 @@ pub(crate) struct Transport {
     pub(crate) policy: RetryPolicy,
     pub(crate) update_turns: Turns,
     pub(crate) credentials: Arc<Credentials>,
+    on_unreached: Option<OnUnreached>,
     pool: Pool,
 }
 
 impl Transport {
-    pub(crate) fn new(nodes: Nodes, policy: RetryPolicy, credentials: Arc<Credentials>) -> Self {
+    pub(crate) fn new(
+        nodes: Nodes,
+        policy: RetryPolicy,
+        credentials: Arc<Credentials>,
+        on_unreached: Option<OnUnreached>,
+    ) -> Arc<Self> {
         let pool = Pool::new(credentials.tls.clone(), policy.attempt);
-        Self {
+        Arc::new(Self {
             nodes,
             owners: Owners::default(),
             kinds: Kinds::default(),
             policy,
             update_turns: Turns::default(),
             credentials,
+            on_unreached,
             pool,
-        }
+        })
     }
 
     pub(crate) async fn call(&self, call: Call) -> Result<Reply, Error> {
@@ -176,6 +156,31 @@ impl Transport {
                 };
             }
         }
+    }
+
+    /// Returns only a successful answer.
+    pub(crate) async fn succeed(&self, call: Call) -> Result<Reply, Error> {
+        self.call(call).await?.expect_success()
+    }
+
+    /// Returns the document of a successful answer.
+    pub(crate) async fn json<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
+        self.call(call).await?.expect_json()
+    }
+
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, operation: &str, path: &str) -> Result<T, Error> {
+        self.json(Call::get(operation, path)).await
+    }
+
+    /// Changes a bucket or a link, and reports the nodes that have not confirmed it.
+    pub(crate) async fn change(&self, call: Call) -> Result<Reply, Error> {
+        let reply = self.succeed(call).await?;
+        if let Some(report) = self.on_unreached
+            && let names @ [_, ..] = &reply.unreached()[..]
+        {
+            report(&reply.operation, names);
+        }
+        Ok(reply)
     }
 
     fn learn(&self, call: &Call, reply: &Reply) {
@@ -276,21 +281,6 @@ impl Transport {
             .saturating_mul(1_u32.checked_shl(round).unwrap_or(u32::MAX))
             .min(longest);
         whole.mul_f64(rand::rng().random_range(0.5..=1.0))
-    }
-}
-
-impl Call {
-    /// The bucket of a request about a key.
-    fn bucket(&self) -> Option<&str> {
-        Some(self.path.strip_prefix("/v1/kv/")?.split_once('/')?.0)
-    }
-
-    fn may_retry(&self, outcome: Option<Outcome>) -> bool {
-        match self.kind {
-            Kind::Probe => false,
-            Kind::Read | Kind::Stream | Kind::Write => true,
-            Kind::GuardedWrite => outcome != Some(Outcome::Unknown),
-        }
     }
 }
 

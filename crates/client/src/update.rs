@@ -6,7 +6,8 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use crate::{
-    client::{Client, named},
+    call::named,
+    client::Client,
     error::Error,
     options::{OnUnknown, Options},
     path,

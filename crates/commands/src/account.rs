@@ -36,10 +36,7 @@ pub(crate) enum Account {
     /// Change what is given, and keep the rest; if any right is given, all rights are replaced
     Set(Settings),
     /// Show all accounts
-    List {
-        #[command(flatten)]
-        target: Target,
-    },
+    List(Target),
     /// Give an account a new token, and print it; the old one ends at once
     Token {
         #[command(flatten)]
@@ -126,7 +123,7 @@ impl Account {
                     target,
                 )
             }
-            Self::List { target } => match &target.client()?.accounts().await?[..] {
+            Self::List(target) => match &target.client()?.accounts().await?[..] {
                 accounts if target.json => output::json(&accounts),
                 [] => output::line("there are no accounts"),
                 accounts => table(accounts),
@@ -138,11 +135,7 @@ impl Account {
             }
             Self::Remove(Named { name, target }) => {
                 warn_of(&target.client()?.delete_account(&name).await.map_err(failure)?);
-                if target.json {
-                    Ok(())
-                } else {
-                    output::line(format!("account {name} is removed"))
-                }
+                target.confirm(&format!("account {name} is removed"))
             }
         }
     }
@@ -243,10 +236,7 @@ pub(super) fn failure(error: Error) -> Failure {
         (_, Some(503)) => "`annulus status` shows which nodes are down.",
         _ => return error.into(),
     };
-    Failure::Failed {
-        message: error.to_string(),
-        advice: Some(advice),
-    }
+    Failure::new(error.to_string()).advise(advice)
 }
 
 pub(super) fn warn_of(unreached: &[String]) {

@@ -2,7 +2,7 @@
 
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_client::{
     Bucket as Declaration, BucketPatch, Buckets, Client, Conflicts, Consistency, Durability, Error, Patch, Quorum,
@@ -16,15 +16,9 @@ use super::{consent::Consent, failure::Failure, output, ring_change, table::Tabl
 #[derive(clap::Subcommand)]
 pub(crate) enum Bucket {
     /// Show all buckets that are declared or hold keys
-    List {
-        #[command(flatten)]
-        target: Target,
-    },
+    List(Target),
     /// Estimate the number of keys and the size of one copy of each bucket
-    Sizes {
-        #[command(flatten)]
-        target: Target,
-    },
+    Sizes(Target),
     /// Show the declaration of a bucket
     Get {
         name: String,
@@ -136,7 +130,7 @@ fn parse_conflicts(text: &str) -> Result<Conflicts, String> {
 impl Bucket {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::List { target } => {
+            Self::List(target) => {
                 let Buckets { buckets, complete } = target.client()?.all_buckets().await?;
                 if buckets.is_empty() && complete && !target.json {
                     return output::line("no bucket is declared or holds keys");
@@ -145,7 +139,7 @@ impl Bucket {
                 let why = "buckets that are not declared may be missing, because too few nodes could name theirs";
                 complete.ok_or_else(|| Failure::new(why))
             }
-            Self::Sizes { target } => show_sizes(&target).await,
+            Self::Sizes(target) => show_sizes(&target).await,
             Self::Get { name, target } => {
                 let mut bucket = target.client()?.bucket(&name).await?;
                 bucket.name = name;
@@ -167,11 +161,7 @@ impl Bucket {
                     _ => error.into(),
                 })?;
                 warn_of_deletion(&client, &name).await;
-                if target.json {
-                    Ok(())
-                } else {
-                    output::line(format!("the declaration of {name} is deleted"))
-                }
+                target.confirm(&format!("the declaration of {name} is deleted"))
             }
         }
     }
@@ -197,20 +187,14 @@ async fn show_sizes(target: &Target) -> Result<(), Failure> {
 
 impl Settings {
     fn declaration(self, name: &str) -> Result<Declaration, Failure> {
-        let named = |(place, (region, _)): &(usize, &(String, u8))| {
-            let mut others = self.regions[..*place].iter();
-            others.any(|(other, _)| other == region)
-        };
-        if let Some((_, (region, _))) = self.regions.iter().enumerate().find(named) {
+        let mut named = BTreeSet::new();
+        if let Some((region, _)) = self.regions.iter().find(|(region, _)| !named.insert(region)) {
             return Err(Failure::Usage(format!("--regions names {region} twice")));
         }
         Ok(Declaration {
             name: name.to_owned(),
             consistency: self.consistency,
-            survives: None,
-            accept_loss: None,
-            lacks_keys: None,
-            change: None,
+
             n: self.n,
             regions: (!self.regions.is_empty()).then(|| self.regions.into_iter().collect()),
             home: self.home,
@@ -222,64 +206,9 @@ impl Settings {
             ttl: self.ttl,
             max_siblings: self.max_siblings,
             declared: true,
+            ..Declaration::default()
         })
     }
-}
-
-/// Whether to wait for the change of the ring that a declaration begins.
-enum Wait {
-    No,
-    /// The answer for an empty bucket does not name the change. So wait for any change other than the one that was running before.
-    Yes {
-        running_before: Option<String>,
-    },
-}
-
-impl Wait {
-    async fn before_declaring(client: &Client, waits: bool) -> Wait {
-        if !waits {
-            return Wait::No;
-        }
-        let running_before = running_change(client).await;
-        Wait::Yes { running_before }
-    }
-}
-
-/// Waits if asked to, and then shows a bucket that was just declared.
-async fn show_declared(client: &Client, mut declared: Declaration, wait: Wait, target: &Target) -> Result<(), Failure> {
-    let change = match wait {
-        Wait::No => None,
-        Wait::Yes { .. } if declared.change.is_some() => declared.change.take(),
-        Wait::Yes { running_before } => running_change(client)
-            .await
-            .filter(|id| Some(id) != running_before.as_ref()),
-    };
-    if let Some(id) = change {
-        ring_change::show_until_settled(client, id, target.json, false).await?;
-    }
-    show(&[declared], target)
-}
-
-/// The name and the value of each setting. The value is empty if the declaration leaves it out.
-fn settings(bucket: &Declaration) -> [(&'static str, String); 11] {
-    [
-        ("consistency", text(bucket.consistency)),
-        ("n", text(bucket.n)),
-        ("regions", bucket.regions.as_ref().map(shown).unwrap_or_default()),
-        ("home", text(bucket.home.as_ref())),
-        ("r", text(bucket.r)),
-        ("w", text(bucket.w)),
-        ("sloppy", text(bucket.sloppy)),
-        ("durability", text(bucket.durability)),
-        ("conflicts", text(bucket.conflicts)),
-        ("ttl", text(bucket.ttl.as_ref())),
-        ("max-siblings", text(bucket.max_siblings)),
-    ]
-}
-
-fn named_in(asked: &Declaration) -> impl Iterator<Item = &'static str> + use<> {
-    let named = settings(asked).into_iter().filter(|(_, value)| !value.is_empty());
-    named.map(|(name, _)| name)
 }
 
 impl Set {
@@ -292,27 +221,25 @@ impl Set {
         if self.plan {
             return show_plan(given, &self.target).await;
         }
-        let reset = &self.reset;
-        let mut changed: Vec<&str> = named_in(&given).collect();
-        changed.extend(reset.iter().map(String::as_str));
+        let (reset, changed) = (&self.reset, &mut Vec::new());
         let mut patch = BucketPatch {
-            consistency: patch("consistency", given.consistency, reset)?,
-            n: patch("n", given.n, reset)?,
-            regions: patch("regions", given.regions, reset)?,
-            home: patch("home", given.home, reset)?,
-            r: patch("r", given.r, reset)?,
-            w: patch("w", given.w, reset)?,
-            sloppy: patch("sloppy", given.sloppy, reset)?,
-            durability: patch("durability", given.durability, reset)?,
-            conflicts: patch("conflicts", given.conflicts, reset)?,
-            ttl: patch("ttl", given.ttl, reset)?,
-            max_siblings: patch("max-siblings", given.max_siblings, reset)?,
+            consistency: patch("consistency", given.consistency, reset, changed)?,
+            n: patch("n", given.n, reset, changed)?,
+            regions: patch("regions", given.regions, reset, changed)?,
+            home: patch("home", given.home, reset, changed)?,
+            r: patch("r", given.r, reset, changed)?,
+            w: patch("w", given.w, reset, changed)?,
+            sloppy: patch("sloppy", given.sloppy, reset, changed)?,
+            durability: patch("durability", given.durability, reset, changed)?,
+            conflicts: patch("conflicts", given.conflicts, reset, changed)?,
+            ttl: patch("ttl", given.ttl, reset, changed)?,
+            max_siblings: patch("max-siblings", given.max_siblings, reset, changed)?,
             accept_loss: self.accept_loss,
             confirm: self.consent.yes,
         };
         let client = self.target.client()?;
-        let wait = Wait::before_declaring(&client, self.wait).await;
-        let declared = match client.set_bucket(&self.name, &patch).await {
+        let running_before = if self.wait { running_change(&client).await } else { None };
+        let mut declared = match client.set_bucket(&self.name, &patch).await {
             Err(ref error)
                 if let Some(lost) = error.problem().and_then(|problem| problem.facts.get("lost")?.as_str()) =>
             {
@@ -323,8 +250,20 @@ impl Set {
             }
             declared => declared?,
         };
-        warn_of_settings(&client, &declared, &changed).await;
-        show_declared(&client, declared, wait, &self.target).await
+        warn_of_settings(&client, &declared, changed).await;
+        if self.wait {
+            // The answer for an empty bucket does not name the change. So wait for any change other than the one that was running before.
+            let change = match declared.change.take() {
+                None => running_change(&client)
+                    .await
+                    .filter(|id| Some(id) != running_before.as_ref()),
+                named => named,
+            };
+            if let Some(id) = change {
+                ring_change::show_until_settled(&client, id, self.target.json, false).await?;
+            }
+        }
+        show(&[declared], &self.target)
     }
 }
 
@@ -344,8 +283,15 @@ async fn show_plan(wanted: Declaration, target: &Target) -> Result<(), Failure> 
 }
 
 /// What the command line says about one setting.
-fn patch<T>(name: &str, value: Option<T>, reset: &[String]) -> Result<Patch<T>, Failure> {
-    match (value, reset.iter().any(|setting| setting == name)) {
+fn patch<T>(
+    name: &'static str,
+    value: Option<T>,
+    reset: &[String],
+    changed: &mut Vec<&str>,
+) -> Result<Patch<T>, Failure> {
+    let is_reset = reset.iter().any(|setting| setting == name);
+    changed.extend((is_reset || value.is_some()).then_some(name));
+    match (value, is_reset) {
         (Some(_), true) => Err(Failure::Usage(format!(
             "--{name} and --reset {name} contradict each other"
         ))),

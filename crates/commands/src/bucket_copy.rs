@@ -42,9 +42,7 @@ impl BucketCopy {
         for bucket in [&self.from, &self.to] {
             patience::check(&self.target.client()?, Some(bucket)).await?;
         }
-        let client = self
-            .target
-            .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?;
+        let client = self.target.patient_client(self.transfer.deadline)?;
         let exported = until_interrupted(self.export(&client)).await;
         let source = exported.map_err(|failure| failure.and(NOTHING))?;
         let load = Load {
@@ -62,10 +60,9 @@ impl BucketCopy {
         report.advise(INCOMPLETE);
         // A second run would refuse the keys of this one, so an interruption needs other advice than usual.
         let import = until_interrupted(async { Ok(load.run(source, &mut report).await) });
-        import.await.map_err(|_| Failure::Failed {
-            message: "interrupted".to_owned(),
-            advice: Some(INCOMPLETE),
-        })??;
+        import
+            .await
+            .map_err(|_| Failure::new("interrupted").advise(INCOMPLETE))??;
         report.finish(self.target.json)
     }
 
@@ -79,7 +76,6 @@ impl BucketCopy {
         })?;
         let options = self.options.options();
         let save = Save {
-            target: &self.target,
             client: client.clone(),
             bucket: Some(self.from.clone()),
             prefix: Vec::new(),
@@ -103,12 +99,7 @@ impl BucketCopy {
 
     async fn check_is_empty(&self, client: &Client) -> Result<(), Failure> {
         if archive::has_keys(client, &self.to).await? {
-            return Err(Failure::Failed {
-                message: format!("bucket {} has keys", self.to),
-                advice: Some(
-                    "Use another name. `annulus export --archive` and `annulus import --bucket` copy into a bucket that has keys; --replace overwrites their values.",
-                ),
-            });
+            return Err(Failure::new(format!("bucket {} has keys", self.to)).advise("Use another name. `annulus export --archive` and `annulus import --bucket` copy into a bucket that has keys; --replace overwrites their values."));
         }
         Ok(())
     }

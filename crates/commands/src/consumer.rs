@@ -10,10 +10,7 @@ use super::{failure::Failure, output, table::Table, target::Target};
 #[derive(clap::Subcommand)]
 pub(crate) enum Consumer {
     /// Show all consumers, and how far they are behind
-    List {
-        #[command(flatten)]
-        target: Target,
-    },
+    List(Target),
     /// Show a consumer with its token
     Show {
         name: String,
@@ -53,7 +50,7 @@ pub(crate) struct Set {
 impl Consumer {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::List { target } => {
+            Self::List(target) => {
                 let consumers = target.client()?.consumers().await?;
                 if consumers.is_empty() && !target.json {
                     return output::line("there are no consumers");
@@ -80,11 +77,7 @@ impl Consumer {
             }
             Self::Delete { name, target } => {
                 target.client()?.delete_consumer(&name).await?;
-                if target.json {
-                    Ok(())
-                } else {
-                    output::line(format!("consumer {name} is deleted"))
-                }
+                target.confirm(&format!("consumer {name} is deleted"))
             }
         }
     }

@@ -131,9 +131,7 @@ impl Export {
         }
         patience::check(&self.target.client()?, self.bucket.as_deref()).await?;
         let (mut options, concurrency) = (self.options.options(), usize::from(self.transfer.concurrency));
-        let client = self
-            .target
-            .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?;
+        let client = self.target.patient_client(self.transfer.deadline)?;
         let json = self.target.json;
         let bucket = match self.bucket {
             Some(bucket) if self.format == Some(Format::Jsonl) => {
@@ -153,7 +151,6 @@ impl Export {
                 // A node that has just returned may have old values. They must not get into a backup unnoticed.
                 options.sloppy.get_or_insert(false);
                 let save = archive::Save {
-                    target: &self.target,
                     client,
                     bucket,
                     prefix: self.prefix.into_vec(),
@@ -163,11 +160,7 @@ impl Export {
                 };
                 return super::until_interrupted(async {
                     let saved = save.run(archive::Destination::Path(&self.path)).await;
-                    finish(
-                        saved.map(|report| report.allowing(&self.transfer.skip)),
-                        &self.path,
-                        json,
-                    )
+                    finish(saved, &self.transfer.skip, &self.path, json)
                 })
                 .await;
             }
@@ -176,7 +169,7 @@ impl Export {
             eprintln!("note: this writes a directory. For one file of JSON Lines, add --format jsonl");
         }
         let prefix = self.prefix.into_vec();
-        let mut keys = Keys::new(&self.target, &bucket, prefix, options.sloppy, self.transfer.deadline)?;
+        let mut keys = Keys::new(&client, &bucket, prefix, options.sloppy);
         let partial =
             files::create_folders(&self.path, files::PRIVATE_FOLDER).and_then(|()| Partial::create(&self.path));
         let exporter = Arc::new(Exporter {
@@ -223,11 +216,7 @@ impl Export {
         let save = spawn_blocking(move || disks.save(&path, &|| is_wanted.load(Ordering::Relaxed)));
         let saved = super::until_interrupted(async {
             let saved = save.await.map_err(|error| Failure::new(error.to_string()))?;
-            finish(
-                saved.map(|report| report.allowing(&self.transfer.skip)),
-                &self.path,
-                json,
-            )
+            finish(saved, &self.transfer.skip, &self.path, json)
         });
         // After a signal, the work ends soon, and removes its files.
         saved.await.inspect_err(|_| go_on.store(false, Ordering::Relaxed))
@@ -235,12 +224,12 @@ impl Export {
 }
 
 /// Reports what became of the archive.
-fn finish(saved: Result<Report, Failure>, path: &Path, json: bool) -> Result<(), Failure> {
+fn finish(saved: Result<Report, Failure>, skip: &[String], path: &Path, json: bool) -> Result<(), Failure> {
     let mut report = saved.map_err(|failure| failure.and(archive::after_failure(path)))?;
     if archive::is_stream(path) {
         report.print_on_stderr();
     }
-    report.finish(json)
+    report.allowing(skip).finish(json)
 }
 
 async fn export(exporter: Arc<Exporter>, key: Vec<u8>) -> (String, u64, Outcome) {

@@ -1,10 +1,6 @@
-//! Lists all keys of a bucket for an export, page by page.
-
-use std::time::Duration;
+//! Lists all keys of a bucket for an export or a restore, page by page.
 
 use annulus_client::{Client, Error, Page};
-
-use super::target::Target;
 
 /// Keys per page.
 const PAGE: usize = 1000;
@@ -17,16 +13,10 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn new(
-        target: &Target,
-        bucket: &str,
-        prefix: Vec<u8>,
-        sloppy: Option<bool>,
-        deadline: Duration,
-    ) -> Result<Self, Error> {
-        Ok(Self {
+    pub(crate) fn new(client: &Client, bucket: &str, prefix: Vec<u8>, sloppy: Option<bool>) -> Self {
+        Self {
             bucket: bucket.to_owned(),
-            client: target.client_with(Client::builder().attempts(u32::MAX).deadline(deadline))?,
+            client: client.clone(),
             page: Page {
                 prefix,
                 start: None,
@@ -34,7 +24,7 @@ impl Keys {
                 sloppy,
             },
             is_over: false,
-        })
+        }
     }
 
     /// `None` after the last page.

@@ -127,18 +127,18 @@ pub enum Command {
     /// MISSING is the number of writes that other nodes have and this node lacks. It should fall to 0 within seconds.
     Status(status::Status),
     /// Show what needs attention and what to do, and the load of each node
-    Overview(overview::Overview),
+    Overview(target::Target),
     /// Show the load of the last hour, in steps of ten seconds
     History(overview::History),
     /// List the nodes that came and went, changes of the ring, elections and switches
-    Events(overview::Events),
+    Events(target::Target),
     /// Print the last events of each node in --url, as JSON lines; they have no values
-    Recording(overview::Recording),
+    Recording(target::Nodes),
     /// Show how far each region is behind
     ///
     /// The writes of each region are compared with those of the region whose node answers. BEHIND is the age of the oldest write that a region
     /// lacks, and MISSING the size of all of them.
-    Regions(regions::Regions),
+    Regions(target::Target),
     /// Make all nodes compare and repair their data now, and wait until the replicas are equal
     ///
     /// MISSING is the number of writes that other nodes have and this node lacks, and RECOVERING the number of partitions that this
@@ -182,10 +182,10 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Lock(lock) => lock.run().await,
         Command::LockWatchdog(watch) => watch.run(),
         Command::Explain(explain) => explain.run().await,
-        Command::Overview(overview) => overview.run().await,
+        Command::Overview(target) => overview::show(&target).await,
         Command::History(history) => history.run().await,
-        Command::Events(events) => events.run().await,
-        Command::Recording(recording) => recording.run().await,
+        Command::Events(target) => overview::events(&target).await,
+        Command::Recording(nodes) => overview::recording(&nodes).await,
         Command::List(list) => list.run().await,
         Command::Changes(changes) => changes.run().await,
         Command::Consumer(consumer) => consumer.run().await,
@@ -199,7 +199,7 @@ async fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Cert(cert) => cert.run().await,
         Command::Init(init) => init.run().await,
         Command::Status(status) => status.run().await,
-        Command::Regions(regions) => regions.run().await,
+        Command::Regions(target) => regions::show(&target).await,
         Command::Repair(repair) => repair.run().await,
         Command::Ring(ring) => ring.run().await,
         Command::Bench(bench) => bench.run().await,

@@ -11,35 +11,27 @@ use super::{
     target::{Nodes, Target},
 };
 
-#[derive(clap::Args)]
-pub(crate) struct Overview {
-    #[command(flatten)]
-    target: Target,
-}
-
-impl Overview {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let overview = self.target.client()?.overview().await?;
-        if self.target.json {
-            return output::json(&overview);
-        }
-        if let Some(availability) = &overview.availability {
-            print_availability(availability)?;
-        }
-        for item in &overview.attention {
-            output::line(format!("{}: {}\n  {}\n", item.severity, item.what, item.advice))?;
-        }
-        if overview.attention.is_empty() {
-            output::line("Nothing needs attention.\n")?;
-        }
-        let mut table = Table::new(["NAME", "STATE", "REQUESTS/S", "ERRORS/S", "P50", "P99"]);
-        for node in &overview.nodes {
-            let load = node.report.as_ref().map(|report| report.load);
-            table.row(row(&node.member.name, node.member.state.to_string(), load));
-        }
-        table.row(row("(all)", String::new(), Some(overview.load)));
-        table.print()
+pub(crate) async fn show(target: &Target) -> Result<(), Failure> {
+    let overview = target.client()?.overview().await?;
+    if target.json {
+        return output::json(&overview);
     }
+    if let Some(availability) = &overview.availability {
+        print_availability(availability)?;
+    }
+    for item in &overview.attention {
+        output::line(format!("{}: {}\n  {}\n", item.severity, item.what, item.advice))?;
+    }
+    if overview.attention.is_empty() {
+        output::line("Nothing needs attention.\n")?;
+    }
+    let mut table = Table::new(["NAME", "STATE", "REQUESTS/S", "ERRORS/S", "P50", "P99"]);
+    for node in &overview.nodes {
+        let load = node.report.as_ref().map(|report| report.load);
+        table.row(row(&node.member.name, node.member.state.to_string(), load));
+    }
+    table.row(row("(all)", String::new(), Some(overview.load)));
+    table.print()
 }
 
 /// Says whether all data can be read and written, and ends with an empty line.
@@ -99,49 +91,33 @@ impl History {
     }
 }
 
-#[derive(clap::Args)]
-pub(crate) struct Events {
-    #[command(flatten)]
-    target: Target,
-}
-
-impl Events {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let seen = self.target.client()?.events().await?;
-        if self.target.json {
-            return output::json(&seen);
-        }
-        output::line(format!("as {} has seen them\n", seen.node))?;
-        let mut table = Table::new(["TIME", "KIND", "WHAT"]);
-        for event in seen.events.into_iter().rev() {
-            table.row([event.time, event.kind, event.what]);
-        }
-        table.print()
+pub(crate) async fn events(target: &Target) -> Result<(), Failure> {
+    let seen = target.client()?.events().await?;
+    if target.json {
+        return output::json(&seen);
     }
+    output::line(format!("as {} has seen them\n", seen.node))?;
+    let mut table = Table::new(["TIME", "KIND", "WHAT"]);
+    for event in seen.events.into_iter().rev() {
+        table.row([event.time, event.kind, event.what]);
+    }
+    table.print()
 }
 
-#[derive(clap::Args)]
-pub(crate) struct Recording {
-    #[command(flatten)]
-    nodes: Nodes,
-}
-
-impl Recording {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.nodes.client()?;
-        let mut result = Ok(());
-        for url in client.urls() {
-            let address = url.split_once("://").map_or(url, |(_, address)| address);
-            let one = Client::builder().attempts(1).build_beside(&client, address)?;
-            match one.recording().await {
-                Ok(lines) => io::stdout().lock().write_all(&lines)?,
-                // The other nodes may know why.
-                Err(error) => {
-                    eprintln!("annulus: {error}");
-                    result = Err(Failure::Reported);
-                }
+pub(crate) async fn recording(nodes: &Nodes) -> Result<(), Failure> {
+    let client = nodes.client()?;
+    let mut result = Ok(());
+    for url in client.urls() {
+        let address = url.split_once("://").map_or(url, |(_, address)| address);
+        let one = Client::builder().attempts(1).build_beside(&client, address)?;
+        match one.recording().await {
+            Ok(lines) => io::stdout().lock().write_all(&lines)?,
+            // The other nodes may know why.
+            Err(error) => {
+                eprintln!("annulus: {error}");
+                result = Err(Failure::Reported);
             }
         }
-        result
     }
+    result
 }

@@ -104,10 +104,10 @@ impl Put {
 
     fn source(&self) -> Result<(Vec<u8>, String), Failure> {
         let cannot = |what: &str, error: io::Error| match error.kind() {
-            io::ErrorKind::FileTooLarge => Failure::Failed {
-                message: format!("{what}: {error}, and no node accepts such a value; nothing was written"),
-                advice: Some("Split the value."),
-            },
+            io::ErrorKind::FileTooLarge => Failure::new(format!(
+                "{what}: {error}, and no node accepts such a value; nothing was written"
+            ))
+            .advise("Split the value."),
             _ => Failure::new(format!("cannot read {what}: {error}")),
         };
         match (&self.file, &self.value) {

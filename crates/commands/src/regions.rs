@@ -7,43 +7,32 @@ use serde::Serialize;
 
 use super::{absent, failure::Failure, output, table::Table, target::Target};
 
-#[derive(clap::Args)]
-pub(crate) struct Regions {
-    #[command(flatten)]
-    target: Target,
-}
-
 /// The same document as that of `GET /v1/regions`.
 #[derive(Serialize)]
 struct Document {
     regions: Vec<Region>,
 }
 
-impl Regions {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.target.client()?;
-        let cluster = client.cluster().await?;
-        let regions = seen_by(&cluster, &client).await?;
-        if self.target.json {
-            return output::json(&Document { regions });
-        }
-        let mut table = Table::new(["REGION", "NODES", "STATE", "BEHIND", "MISSING"]);
-        for region in &regions {
-            let (behind, missing) = match lag(region) {
-                Some((behind, missing)) => (behind, missing),
-                None => ("0 s".to_owned(), "0 B".to_owned()),
-            };
-            table.row([
-                region.name.clone(),
-                region.nodes.join(", "),
-                state(region),
-                behind,
-                missing,
-            ]);
-        }
-        output::line(format!("{}\n", viewpoint(&cluster, &regions)))?;
-        table.print()
+pub(crate) async fn show(target: &Target) -> Result<(), Failure> {
+    let client = target.client()?;
+    let cluster = client.cluster().await?;
+    let regions = seen_by(&cluster, &client).await?;
+    if target.json {
+        return output::json(&Document { regions });
     }
+    let mut table = Table::new(["REGION", "NODES", "STATE", "BEHIND", "MISSING"]);
+    for region in &regions {
+        let (behind, missing) = lag(region).unwrap_or(("0 s".to_owned(), "0 B".to_owned()));
+        table.row([
+            region.name.clone(),
+            region.nodes.join(", "),
+            state(region),
+            behind,
+            missing,
+        ]);
+    }
+    output::line(format!("{}\n", viewpoint(&cluster, &regions)))?;
+    table.print()
 }
 
 /// Asks the node that has described the cluster. If its address cannot be used from here, asks any node.

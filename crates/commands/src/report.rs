@@ -34,34 +34,29 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-#[derive(Serialize)]
 pub(crate) struct Report {
-    #[serde(skip)]
     command: &'static str,
-    #[serde(skip)]
     verb: &'static str,
-    #[serde(skip)]
     bar: ProgressBar,
     /// Whether the bar counts keys instead of bytes.
-    #[serde(skip)]
     counts_keys: bool,
     /// Whether the summary goes to stderr, because stdout has the data.
-    #[serde(skip)]
     on_stderr: bool,
-    #[serde(skip)]
     is_dry: bool,
     /// The first names that a dry run would change, and how. Outcomes arrive in any order, so they are printed at the end.
-    #[serde(skip)]
     first_changes: BTreeMap<String, &'static str>,
     /// What to do after a failure.
-    #[serde(skip)]
     advice: &'static str,
     /// The parts of the job that were not done, by their names for `--skip`.
-    #[serde(skip)]
     lacking: BTreeMap<&'static str, &'static str>,
     /// Those that the user has named.
-    #[serde(skip)]
     allowed: Vec<String>,
+    totals: Totals,
+}
+
+/// The JSON document of a report.
+#[derive(Default, Serialize)]
+struct Totals {
     done: u64,
     /// Total size of the files in `done`.
     bytes: u64,
@@ -146,17 +141,7 @@ impl Report {
             advice: "After the cause is gone, run the same command again to continue; finished files are skipped.",
             lacking: BTreeMap::new(),
             allowed: Vec::new(),
-            done: 0,
-            bytes: 0,
-            deleted: 0,
-            unchanged: 0,
-            kept: 0,
-            gone: 0,
-            expired: 0,
-            skipped: Vec::new(),
-            declared: 0,
-            failed: Vec::new(),
-            more_failed: 0,
+            totals: Totals::default(),
         }
     }
 
@@ -183,12 +168,19 @@ impl Report {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.done + self.deleted + self.unchanged + self.kept + self.gone + self.expired == 0 && self.failed.is_empty()
+        self.totals.done
+            + self.totals.deleted
+            + self.totals.unchanged
+            + self.totals.kept
+            + self.totals.gone
+            + self.totals.expired
+            == 0
+            && self.totals.failed.is_empty()
     }
 
     /// Counts a bucket that was declared.
     pub(crate) fn declared(&mut self) {
-        self.declared += 1;
+        self.totals.declared += 1;
     }
 
     /// Notes that a part of the job is not done. The command then fails, unless `--skip` names that part.
@@ -204,22 +196,22 @@ impl Report {
 
     /// Counts files that have no content to store.
     pub(crate) fn skipped(&mut self, what: &'static str, count: u64) {
-        self.skipped.push((what.to_owned(), count));
+        self.totals.skipped.push((what.to_owned(), count));
     }
 
     /// Counts one key that is left out by design.
     pub(crate) fn skip(&mut self, what: &str) {
-        match self.skipped.iter_mut().find(|(known, _)| known == what) {
+        match self.totals.skipped.iter_mut().find(|(known, _)| known == what) {
             Some((_, count)) => *count += 1,
-            None => self.skipped.push((what.to_owned(), 1)),
+            None => self.totals.skipped.push((what.to_owned(), 1)),
         }
         self.advance(1, 0);
     }
 
     /// Counts many keys that are [done](Outcome::Done), with their total size.
     pub(crate) fn add_done(&mut self, keys: u64, bytes: u64) {
-        self.done += keys;
-        self.bytes += bytes;
+        self.totals.done += keys;
+        self.totals.bytes += bytes;
         self.advance(keys, bytes);
     }
 
@@ -229,13 +221,13 @@ impl Report {
         }
         match outcome {
             Outcome::Done => {
-                self.done += 1;
-                self.bytes += size;
+                self.totals.done += 1;
+                self.totals.bytes += size;
             }
-            Outcome::Unchanged => self.unchanged += 1,
-            Outcome::Deleted => self.deleted += 1,
-            Outcome::Gone => self.gone += 1,
-            Outcome::Expired => self.expired += 1,
+            Outcome::Unchanged => self.totals.unchanged += 1,
+            Outcome::Deleted => self.totals.deleted += 1,
+            Outcome::Gone => self.totals.gone += 1,
+            Outcome::Expired => self.totals.expired += 1,
             Outcome::Kept(why) => {
                 // The other keys may have changed after the span, so it is right to keep them.
                 if why == Kept::StoredLate {
@@ -260,7 +252,7 @@ impl Report {
         self.bar.inc(if self.counts_keys { keys } else { bytes });
         self.bar.set_message(format!(
             "{} done, {} failed",
-            self.done + self.deleted + self.unchanged,
+            self.totals.done + self.totals.deleted + self.totals.unchanged,
             self.failures()
         ));
     }
@@ -278,14 +270,14 @@ impl Report {
     }
 
     fn keep(&mut self, name: &str, why: &dyn Display) {
-        match self.kept {
+        match self.totals.kept {
             0..SHOWN_CHANGES => self.bar.suspend(|| eprintln!("note: {name} is not restored: {why}")),
             SHOWN_CHANGES => self
                 .bar
                 .suspend(|| eprintln!("note: further keys that are kept are only counted")),
             _ => {}
         }
-        self.kept += 1;
+        self.totals.kept += 1;
     }
 
     fn leave_out(&mut self, name: &str) {
@@ -301,7 +293,7 @@ impl Report {
 
     fn failure(&mut self, name: String, why: String) {
         let command = self.command;
-        match self.failed.len() {
+        match self.totals.failed.len() {
             0..SHOWN_FAILURES => self
                 .bar
                 .suspend(|| eprintln!("annulus: {command}: {}", output::visible(&format!("{name}: {why}")))),
@@ -310,33 +302,37 @@ impl Report {
                 .suspend(|| eprintln!("annulus: {command}: further failures are only counted")),
             _ => {}
         }
-        if self.failed.len() < LISTED_FAILURES {
-            self.failed.push(Failed { name, why });
+        if self.totals.failed.len() < LISTED_FAILURES {
+            self.totals.failed.push(Failed { name, why });
         } else {
-            self.more_failed += 1;
+            self.totals.more_failed += 1;
         }
     }
 
     pub(crate) fn failures(&self) -> u64 {
-        self.failed.len() as u64 + self.more_failed
+        self.totals.failed.len() as u64 + self.totals.more_failed
     }
 
     /// Prints the summary, and returns a failure if any file failed.
     pub(crate) fn finish(self, json: bool) -> Result<(), Failure> {
-        let summary = if json { output::to_json(&self)? } else { self.summary() };
+        let summary = if json {
+            output::to_json(&self.totals)?
+        } else {
+            self.summary()
+        };
         self.finish_with(&summary)
     }
 
     /// The numbers that `annulus restore --json` prints.
     pub(crate) fn counts(&self) -> Counts<'_> {
         Counts {
-            done: self.done,
-            expired: self.expired,
-            deleted: self.deleted,
-            unchanged: self.unchanged,
-            kept: self.kept,
-            failed: &self.failed,
-            more_failed: self.more_failed,
+            done: self.totals.done,
+            expired: self.totals.expired,
+            deleted: self.totals.deleted,
+            unchanged: self.totals.unchanged,
+            kept: self.totals.kept,
+            failed: &self.totals.failed,
+            more_failed: self.totals.more_failed,
         }
     }
 
@@ -346,7 +342,7 @@ impl Report {
         for (name, verb) in &self.first_changes {
             eprintln!("would {verb} {name}");
         }
-        if self.is_dry && self.done + self.deleted > SHOWN_CHANGES {
+        if self.is_dry && self.totals.done + self.totals.deleted > SHOWN_CHANGES {
             eprintln!("further keys are only counted");
         }
         if self.on_stderr {
@@ -354,7 +350,7 @@ impl Report {
         } else {
             output::line(summary)?;
         }
-        if self.expired > 0 {
+        if self.totals.expired > 0 {
             eprintln!("note: some keys have expired; from an archive or a backup, --revive brings them back");
         }
         match self.failures() {
@@ -380,23 +376,28 @@ impl Report {
     }
 
     pub(crate) fn summary(&self) -> String {
-        let mut parts = vec![format!("{} {} ({})", self.verb, self.done, output::bytes(self.bytes))];
+        let mut parts = vec![format!(
+            "{} {} ({})",
+            self.verb,
+            self.totals.done,
+            output::bytes(self.totals.bytes)
+        )];
         let mut counted = |count: u64, what: &str| {
             if count > 0 {
                 parts.push(format!("{count} {what}"));
             }
         };
-        counted(self.deleted, if self.is_dry { "to delete" } else { "deleted" });
-        counted(self.unchanged, "unchanged");
-        counted(self.kept, "kept");
-        counted(self.gone, "deleted meanwhile");
-        counted(self.expired, "expired meanwhile");
+        counted(self.totals.deleted, if self.is_dry { "to delete" } else { "deleted" });
+        counted(self.totals.unchanged, "unchanged");
+        counted(self.totals.kept, "kept");
+        counted(self.totals.gone, "deleted meanwhile");
+        counted(self.totals.expired, "expired meanwhile");
         let (buckets, declared) = (
-            if self.declared == 1 { "bucket" } else { "buckets" },
+            if self.totals.declared == 1 { "bucket" } else { "buckets" },
             if self.is_dry { "to declare" } else { "declared" },
         );
-        counted(self.declared, &format!("{buckets} {declared}"));
-        for (what, count) in &self.skipped {
+        counted(self.totals.declared, &format!("{buckets} {declared}"));
+        for (what, count) in &self.totals.skipped {
             counted(*count, &format!("{what} skipped"));
         }
         counted(self.failures(), "failed");

@@ -19,22 +19,8 @@ pub(crate) struct Ring {
 enum Command {
     /// Show the owners of a key
     Locate(Locate),
-    /// Give nodes a share of the data
-    Add(ring_change::Add),
-    /// Move the data of nodes to the others, so that they can be stopped
-    Remove(ring_change::Remove),
-    /// Move the data of a node to a new one
-    Replace(ring_change::Replace),
-    /// Change a node's capacity, machine, zone or region, or rename a region
-    Set(ring_change::Set),
-    /// Keep the buckets without regions of their own in these regions
-    Pin(ring_change::Pin),
-    /// Spread the buckets without regions of their own over all nodes again
-    Unpin(ring_change::Unpin),
-    /// Split each partition into two, for clusters of more than 200 nodes; this cannot be undone. To add nodes, use `add`
-    Grow(ring_change::Grow),
-    /// Remove nodes that will never return, if `remove --lost` is refused or the node that ran `recover` is lost too; or reopen keys of strong buckets with --accept-loss
-    Recover(ring_change::Recover),
+    #[command(flatten)]
+    Change(ring_change::Change),
     /// Say in which regions the copies of each bucket should live, from what clients read and write
     Advise(Advise),
     /// Show the change in progress and earlier ones, latest first
@@ -69,14 +55,7 @@ impl Ring {
         match self.command {
             None => show(&self.target).await,
             Some(Command::Locate(locate)) => locate.run().await,
-            Some(Command::Add(add)) => add.run().await,
-            Some(Command::Remove(remove)) => remove.run().await,
-            Some(Command::Replace(replace)) => replace.run().await,
-            Some(Command::Set(set)) => set.run().await,
-            Some(Command::Pin(pin)) => pin.run().await,
-            Some(Command::Unpin(unpin)) => unpin.run().await,
-            Some(Command::Grow(grow)) => grow.run().await,
-            Some(Command::Recover(recover)) => recover.run().await,
+            Some(Command::Change(change)) => change.run().await,
             Some(Command::Advise(advise)) => advise.run().await,
             Some(Command::Changes { wait: true, target }) => ring_change::wait(&target).await,
             Some(Command::Changes { target, .. }) => ring_change::list(&target).await,

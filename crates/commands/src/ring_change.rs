@@ -31,201 +31,160 @@ pub(crate) struct Options {
     pub(super) target: Target,
 }
 
-#[derive(clap::Args)]
-pub(crate) struct Add {
-    /// Nodes that have joined the cluster and store no data yet; machine:NAME stands for all such nodes of a machine
-    #[arg(required = true)]
-    nodes: Vec<String>,
-    /// Keep the buckets without regions in these regions, such as eu or eu,us; see `annulus ring pin`
-    #[arg(long, value_name = "REGION", value_delimiter = ',')]
-    pin: Vec<String>,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Pin {
-    /// The regions whose nodes store these buckets; copies on other nodes move there
-    #[arg(required = true, value_name = "REGION", value_delimiter = ',')]
-    regions: Vec<String>,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Unpin {
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Remove {
-    /// Nodes that own data; machine:NAME stands for all nodes of a machine
-    #[arg(required = true)]
-    nodes: Vec<String>,
-    /// The nodes are down and will not return; writes that only they have are lost
-    #[arg(long)]
-    lost: bool,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Replace {
-    /// The node to remove, or machine:NAME; if it is down, it counts as lost, and writes that only it has are lost
-    old: String,
-    /// The node that takes its place, or a machine with as many nodes; it must have joined the cluster
-    new: String,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Set {
-    /// The nodes; machine:NAME stands for all nodes of a machine
-    #[arg(required = true, value_name = "NODE")]
-    nodes: Vec<String>,
-    /// Their share of the data, relative to other nodes: 0.01 to 1000
-    #[arg(long, required_unless_present_any = ["machine", "zone", "region"])]
-    capacity: Option<f64>,
-    /// The machine that they share, or '' for none; the copies of a key are spread over machines
-    #[arg(long)]
-    machine: Option<String>,
-    /// Their zone; the copies of a key are spread over zones
-    #[arg(long)]
-    zone: Option<String>,
-    /// Their region; buckets can say in which regions their copies live. With all nodes of a region, this renames it
-    #[arg(long)]
-    region: Option<String>,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Grow {
-    /// The new number of partitions [default: twice as many]
-    #[arg(long)]
-    partitions: Option<usize>,
-    #[command(flatten)]
-    options: Options,
-}
-
-#[derive(clap::Args)]
-pub(crate) struct Recover {
-    /// The nodes that are down and will not return, or machine:NAME; writes that only they have are lost
-    #[arg(required_unless_present = "accept_loss")]
-    lost: Vec<String>,
-    /// Open the keys of strong buckets that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
-    #[arg(long)]
-    accept_loss: bool,
-    #[command(flatten)]
-    options: Options,
+#[derive(clap::Subcommand)]
+pub(crate) enum Change {
+    /// Give nodes a share of the data
+    Add {
+        /// Nodes that have joined the cluster and store no data yet; machine:NAME stands for all such nodes of a machine
+        #[arg(required = true)]
+        nodes: Vec<String>,
+        /// Keep the buckets without regions in these regions, such as eu or eu,us; see `annulus ring pin`
+        #[arg(long, value_name = "REGION", value_delimiter = ',')]
+        pin: Vec<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Move the data of nodes to the others, so that they can be stopped
+    Remove {
+        /// Nodes that own data; machine:NAME stands for all nodes of a machine
+        #[arg(required = true)]
+        nodes: Vec<String>,
+        /// The nodes are down and will not return; writes that only they have are lost
+        #[arg(long)]
+        lost: bool,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Move the data of a node to a new one
+    Replace {
+        /// The node to remove, or machine:NAME; if it is down, it counts as lost, and writes that only it has are lost
+        old: String,
+        /// The node that takes its place, or a machine with as many nodes; it must have joined the cluster
+        new: String,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Change a node's capacity, machine, zone or region, or rename a region
+    Set {
+        /// The nodes; machine:NAME stands for all nodes of a machine
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+        /// Their share of the data, relative to other nodes: 0.01 to 1000
+        #[arg(long, required_unless_present_any = ["machine", "zone", "region"])]
+        capacity: Option<f64>,
+        /// The machine that they share, or '' for none; the copies of a key are spread over machines
+        #[arg(long)]
+        machine: Option<String>,
+        /// Their zone; the copies of a key are spread over zones
+        #[arg(long)]
+        zone: Option<String>,
+        /// Their region; buckets can say in which regions their copies live. With all nodes of a region, this renames it
+        #[arg(long)]
+        region: Option<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Keep the buckets without regions of their own in these regions
+    Pin {
+        /// The regions whose nodes store these buckets; copies on other nodes move there
+        #[arg(required = true, value_name = "REGION", value_delimiter = ',')]
+        regions: Vec<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Spread the buckets without regions of their own over all nodes again
+    Unpin {
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Split each partition into two, for clusters of more than 200 nodes; this cannot be undone. To add nodes, use `add`
+    Grow {
+        /// The new number of partitions [default: twice as many]
+        #[arg(long)]
+        partitions: Option<usize>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Remove nodes that will never return, if `remove --lost` is refused or the node that ran `recover` is lost too; or reopen keys of strong buckets with --accept-loss
+    Recover {
+        /// The nodes that are down and will not return, or machine:NAME; writes that only they have are lost
+        #[arg(required_unless_present = "accept_loss")]
+        lost: Vec<String>,
+        /// Open the keys of strong buckets that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 /// Says how to find out whether the voters have decided after all.
 fn undecided(error: Error) -> Failure {
     match error.outcome() {
-        Some(Outcome::Unknown) => Failure::Failed {
-            message: error.to_string(),
-            advice: Some("Run `annulus ring changes` to see what was decided, before you repeat the command."),
-        },
+        Some(Outcome::Unknown) => Failure::new(error.to_string())
+            .advise("Run `annulus ring changes` to see what was decided, before you repeat the command."),
         _ => error.into(),
     }
 }
 
-impl Add {
+impl Change {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let change = RingChange {
-            add: self.nodes,
-            pin: Some(self.pin).filter(|regions| !regions.is_empty()),
-            ..RingChange::default()
+        let mut change = RingChange::default();
+        let options = match self {
+            Self::Add { nodes, pin, options } => {
+                (change.add, change.pin) = (nodes, (!pin.is_empty()).then_some(pin));
+                options
+            }
+            Self::Remove { nodes, lost, options } => {
+                *(if lost { &mut change.lost } else { &mut change.remove }) = nodes;
+                options
+            }
+            Self::Replace { old, new, options } => {
+                change.replace.insert(old, new);
+                options
+            }
+            Self::Set {
+                nodes,
+                capacity,
+                machine,
+                zone,
+                region,
+                options,
+            } => {
+                let settings = MemberSettings {
+                    capacity,
+                    zone,
+                    machine,
+                    region,
+                };
+                change.set = nodes.into_iter().map(|node| (node, settings.clone())).collect();
+                options
+            }
+            Self::Pin { regions, options } => {
+                change.pin = Some(regions);
+                options
+            }
+            Self::Unpin { options } => {
+                change.pin = Some(Vec::new());
+                options
+            }
+            Self::Grow { partitions, options } => {
+                change.partitions = Some(match partitions {
+                    Some(partitions) => partitions,
+                    None => 2 * options.target.client()?.ring().await?.partitions,
+                });
+                options
+            }
+            Self::Recover {
+                lost,
+                accept_loss,
+                options,
+            } => {
+                (change.recover, change.lost, change.accept_loss) = (!lost.is_empty(), lost, accept_loss);
+                options
+            }
         };
-        self.options.make(change).await
-    }
-}
-
-impl Pin {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let change = RingChange {
-            pin: Some(self.regions),
-            ..RingChange::default()
-        };
-        self.options.make(change).await
-    }
-}
-
-impl Unpin {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (regions, options) = (Vec::new(), self.options);
-        Pin { regions, options }.run().await
-    }
-}
-
-impl Remove {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (remove, lost) = if self.lost {
-            (Vec::new(), self.nodes)
-        } else {
-            (self.nodes, Vec::new())
-        };
-        let change = RingChange {
-            remove,
-            lost,
-            ..RingChange::default()
-        };
-        self.options.make(change).await
-    }
-}
-
-impl Replace {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let change = RingChange {
-            replace: [(self.old, self.new)].into(),
-            ..RingChange::default()
-        };
-        self.options.make(change).await
-    }
-}
-
-impl Set {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let settings = MemberSettings {
-            capacity: self.capacity,
-            zone: self.zone,
-            machine: self.machine,
-            region: self.region,
-        };
-        let change = RingChange {
-            set: self.nodes.into_iter().map(|node| (node, settings.clone())).collect(),
-            ..RingChange::default()
-        };
-        self.options.make(change).await
-    }
-}
-
-impl Grow {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let partitions = match self.partitions {
-            Some(partitions) => partitions,
-            None => 2 * self.options.target.client()?.ring().await?.partitions,
-        };
-        let change = RingChange {
-            partitions: Some(partitions),
-            ..RingChange::default()
-        };
-        self.options.make(change).await
-    }
-}
-
-impl Recover {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
-        let change = RingChange {
-            recover: !self.lost.is_empty(),
-            lost: self.lost,
-            accept_loss: self.accept_loss,
-            ..RingChange::default()
-        };
-        self.options.make(change).await
+        options.make(change).await
     }
 }
 
@@ -251,11 +210,7 @@ impl Options {
         if self.wait {
             let status = show_until_settled(&client, id, self.target.json, !change.lost.is_empty()).await?;
             check_members(&client, &by_nodes).await?;
-            return if self.target.json {
-                output::json(&status)
-            } else {
-                Ok(())
-            };
+            return self.target.print_if_json(&status);
         }
         if self.target.json {
             output::json(&begun)
@@ -444,7 +399,7 @@ pub(crate) async fn wait(target: &Target) -> Result<(), Failure> {
     let latest = client.ring_changes().await?.into_iter().next();
     let latest = latest.ok_or_else(|| Failure::new("the ring has never been changed"))?;
     let status = show_until_settled(&client, latest.id, target.json, false).await?;
-    if target.json { output::json(&status) } else { Ok(()) }
+    target.print_if_json(&status)
 }
 
 /// `annulus ring changes`.

@@ -273,7 +273,7 @@ impl Report {
     fn print_nodes(&self, is_meant: impl Fn(&Member) -> bool) -> Result<(), Failure> {
         let mut table = Table::new([
             "NAME", "STATE", "READY", "MISSING", "KEYS", "STORED", "FREE", "HTTP", "PEER", "REGION", "ZONE",
-            "CAPACITY", "VERSION", "MACHINE",
+            "CAPACITY", "VOTES", "VERSION", "MACHINE",
         ]);
         for Line {
             member,
@@ -300,6 +300,7 @@ impl Report {
                 member.region.clone(),
                 member.zone.clone(),
                 member.capacity.to_string(),
+                if member.votes { "yes" } else { "no" }.to_owned(),
                 member.version.clone(),
                 member.machine.clone().unwrap_or_default(),
             ]);

@@ -5,6 +5,8 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, path::PathBuf, time::D
 use annulus_client::{Builder, Client, Durability, Error, Options, Quorum};
 use clap::Args;
 
+use crate::{failure::Failure, output};
+
 /// Attempts of an interactive command. If nothing listens at the address, all of them fail within half a second.
 const INTERACTIVE_ATTEMPTS: u32 = 4;
 
@@ -48,6 +50,21 @@ impl Target {
         self.nodes.client_with(builder)
     }
 
+    /// A client that repeats each request until the deadline.
+    pub(crate) fn patient_client(&self, deadline: Duration) -> Result<Client, Error> {
+        self.client_with(Client::builder().attempts(u32::MAX).deadline(deadline))
+    }
+
+    /// Says what was done. With `--json`, the exit status alone says so.
+    pub(crate) fn confirm(&self, done: &str) -> Result<(), Failure> {
+        if self.json { Ok(()) } else { output::line(done) }
+    }
+
+    /// Prints a document with `--json`. People have seen its content already.
+    pub(crate) fn print_if_json(&self, document: &impl serde::Serialize) -> Result<(), Failure> {
+        if self.json { output::json(document) } else { Ok(()) }
+    }
+
     /// The file with the authority that has signed the nodes. `None` if it is one of the system's.
     pub(crate) fn authority_file(&self) -> Option<PathBuf> {
         let variable = |name| {
@@ -82,8 +99,15 @@ impl Nodes {
         if let Some(path) = &self.authority {
             builder = builder.authority(path);
         }
-        builder.build(&self.url)
+        builder.on_unreached(warn_of_unreached).build(&self.url)
     }
+}
+
+fn warn_of_unreached(operation: &str, nodes: &[String]) {
+    let names = nodes.join(", ");
+    eprintln!(
+        "warning: {operation}: not confirmed by {names}; a node that runs but is cut off uses the old settings until it reaches the others"
+    );
 }
 
 /// Options of a read. Options that are not given have the defaults of the bucket, or else of the cluster.

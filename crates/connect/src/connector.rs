@@ -12,9 +12,9 @@ use annulus_client::{
     Cause, Client, Consistency, Context, Error, Event, Feed, FeedOptions, KeyEvent, KeyState, Options, Quorum, Removal,
     Since, Values,
 };
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use tokio::{
     sync::watch,
-    task::JoinSet,
     time::{sleep, timeout},
 };
 use tracing::{info, warn};
@@ -365,25 +365,13 @@ async fn missing(client: &Client, bucket: &str, keys: &[Vec<u8>]) -> Result<Vec<
         sloppy: (!is_strong).then_some(false),
         ..Options::default()
     };
-    let mut missing = Vec::new();
-    let mut reads = JoinSet::new();
-    let mut keys = keys.iter();
-    loop {
-        while reads.len() < CONCURRENT_READS
-            && let Some(key) = keys.next()
-        {
-            let (client, bucket, key, options) = (client.clone(), bucket.to_owned(), key.clone(), options.clone());
-            reads.spawn(async move {
-                let head = client.head(&bucket, &key, &options).await?;
-                Ok((head.siblings == 0).then_some(key))
-            });
-        }
-        match reads.join_next().await {
-            Some(Ok(key)) => missing.extend(key?),
-            Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-            None => return Ok(missing),
-        }
-    }
+    let options = &options;
+    let read = |key: Vec<u8>| async move {
+        let head = client.head(bucket, &key, options).await?;
+        Ok((head.siblings == 0).then_some(key))
+    };
+    let reads = stream::iter(keys.to_vec()).map(read).buffer_unordered(CONCURRENT_READS);
+    reads.try_filter_map(future::ok).try_collect().await
 }
 
 fn delete(key: Vec<u8>) -> Change {

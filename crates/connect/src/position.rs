@@ -97,7 +97,7 @@ impl Position {
     /// Replaces the file. After a power failure, it has the old or the new position.
     pub(crate) fn store(&self, path: &Path) -> Result<(), PositionError> {
         let store = || {
-            let new = with_suffix(path, ".new");
+            let new = path.with_added_extension("new");
             let mut file = File::create(&new)?;
             file.write_all(&serde_json::to_vec(self)?)?;
             file.sync_all()?;
@@ -115,7 +115,7 @@ impl Position {
 /// Keeps other connectors from using a position file, until the result is dropped or the process dies.
 pub(crate) fn lock(path: &Path) -> Result<File, PositionError> {
     // The position file itself is replaced each time.
-    let lock = with_suffix(path, ".lock");
+    let lock = path.with_added_extension("lock");
     let failed = |error| PositionError::Write {
         path: lock.clone(),
         error,
@@ -140,12 +140,6 @@ pub(crate) fn lock(path: &Path) -> Result<File, PositionError> {
     let holder = format!("process {}", std::process::id());
     let written = file.set_len(0).and_then(|()| file.write_all(holder.as_bytes()));
     written.map_err(failed).map(|()| file)
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 #[cfg(test)]

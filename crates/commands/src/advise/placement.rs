@@ -18,20 +18,8 @@ const MAX_COPIES: usize = 16;
 /// How many copies live in which region.
 pub(super) type Copies = BTreeMap<String, u8>;
 
-/// What clients ask for in one day.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Demand {
-    pub(super) reads: u64,
-    pub(super) writes: u64,
-    pub(super) read_bytes: u64,
-    pub(super) written_bytes: u64,
-}
-
-impl Demand {
-    pub(super) fn requests(self) -> u64 {
-        self.reads + self.writes
-    }
-}
+/// What the clients of one region ask of a bucket in a day.
+pub(super) type Demand = annulus_coordinator::Traffic;
 
 /// What is known about a bucket.
 #[derive(Clone, Debug, Default)]

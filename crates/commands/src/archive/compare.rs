@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use annulus_backup::Verdict;
 use annulus_causality::MAX_REVISION;
-use annulus_client::{Answer, Condition, Conflicts, Error, Exact, Operation, Options, Put, Value};
+use annulus_client::{Answer, BackupRequests, Condition, Conflicts, Error, Exact, Operation, Options, Put, Value};
 
 use super::{
     COPY, Entry, Load, Stored,
@@ -135,7 +135,7 @@ impl Load {
             .filter(|after| mode == Mode::Write && revision != Some(*after))
         {
             Some(after) => self.learn(
-                self.client
+                BackupRequests(&self.client)
                     .forget(bucket, &entry.key.0, after, revision.unwrap_or(MAX_REVISION))
                     .await,
             ),

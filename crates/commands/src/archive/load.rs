@@ -40,17 +40,12 @@ impl Load {
     /// Writes the selected keys of the archive. Keys that are not in the archive stay as they are. `report` gets what has become of each key.
     pub(crate) async fn run(self, archive: Source, report: &mut Report) -> Result<(), Failure> {
         let mut archive = Checked::read(archive, &self.selection.keys).map_err(|failure| failure.and(NOTHING))?;
-        let (contents, needs) = (&archive.contents, &archive.needs);
-        let plan = Plan::make(
-            &self.client,
-            Inventory {
-                contents,
-                needs,
-                is_backup: false,
-            },
-            &self.selection,
-        )
-        .await?;
+        let inventory = Inventory {
+            contents: &archive.contents,
+            needs: &archive.needs,
+            is_backup: false,
+        };
+        let plan = Plan::make(&self.client, inventory, &self.selection).await?;
         let load = &Arc::new(self);
         if !load.may_replace && load.has_any_keys(&plan).await {
             let mut existing = Existing::default();

@@ -212,10 +212,12 @@ impl Archived<'_> {
     }
 
     fn refuse<T>(&self, key: &[u8], why: &str, advice: &'static str) -> Result<T, Failure> {
-        Err(Failure::Failed {
-            message: format!("key {}/{} cannot be restored: {why}", self.name, output::key(key)),
-            advice: Some(advice),
-        })
+        Err(Failure::new(format!(
+            "key {}/{} cannot be restored: {why}",
+            self.name,
+            output::key(key)
+        ))
+        .advise(advice))
     }
 
     /// Checks that a bucket with this declaration can hold the keys.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, vec};
 
 use annulus_backup::{Batches, Facts, Keys, Kind, Span, StoredKey, Undo, Verdict, Wanted};
 use annulus_causality::{Object, Version, etag};
-use annulus_client::{Bucket, Context, Page, Value};
+use annulus_client::{Bucket, Context, Value};
 
 use super::{
     Contents, Entry, Load, Stored,
@@ -19,13 +19,10 @@ use super::{
 };
 use crate::{
     backup::live::LiveChanges,
-    bucket::{declaration_of, is_strong},
     failure::Failure,
+    keys::Keys as Pages,
     report::{Outcome, Report},
 };
-
-/// Keys per page of a listing.
-const PAGE: usize = 1000;
 
 const UNKNOWN: &str = "it may have been deleted again after the span; to restore it anyway, leave out --changed-until";
 
@@ -52,16 +49,12 @@ impl Load {
         let contents = &Contents::All {
             declarations: backup.declarations.clone(),
         };
-        let plan = Plan::make(
-            &load.client,
-            Inventory {
-                contents,
-                needs: &needs,
-                is_backup: true,
-            },
-            &load.selection,
-        )
-        .await?;
+        let inventory = Inventory {
+            contents,
+            needs: &needs,
+            is_backup: true,
+        };
+        let plan = Plan::make(&load.client, inventory, &load.selection).await?;
         let mut batches = BTreeMap::new();
         if let Some(span) = backup.undone.filter(|_| load.selection.keeps_names()) {
             for (bucket, _) in backup.buckets.iter().filter(|(_, facts)| facts.kind.is_strong) {
@@ -126,9 +119,9 @@ impl Load {
     /// Some of the selected keys that have a value.
     async fn find_existing(self: &Arc<Self>, backup: &FromBackup, plan: &Plan) -> Result<Existing, Failure> {
         let mut existing = Existing::default();
-        if let (None, Wanted::Prefix(prefix)) = (&self.selection.changed, &self.selection.keys) {
+        if let (None, wanted @ Wanted::Prefix(_)) = (&self.selection.changed, &self.selection.keys) {
             for bucket in plan.targets.keys() {
-                if let Some(key) = Listing::of(self, bucket, prefix).await?.next().await? {
+                if let Some(key) = Listing::of(self, bucket, wanted).next().await? {
                     existing.names.insert(name_of(bucket, &key));
                     break;
                 }
@@ -172,10 +165,7 @@ impl Load {
         (bucket, facts): (&str, Facts),
         (name, target): (&str, Target),
     ) -> Result<(), Failure> {
-        let mut listing = match &self.selection.keys {
-            Wanted::Key(key) => Listing::of_key(key),
-            Wanted::Prefix(prefix) => Listing::of(self, name, prefix).await?,
-        };
+        let mut listing = Listing::of(self, name, &self.selection.keys);
         let is_selected = |stored: &StoredKey| self.selection.keys.has(&stored.key);
         let stored_keys = backup.keys.of_bucket(bucket, b"")?;
         let mut stored_keys = stored_keys.filter(|stored| stored.as_ref().map_or(true, is_selected));
@@ -267,51 +257,27 @@ fn entry_at(key: &[u8], object: &Object, facts: Facts, time_ms: u64) -> Entry {
 }
 
 /// Keys of the cluster, in order.
-struct Listing<'a> {
+struct Listing {
     keys: vec::IntoIter<Vec<u8>>,
-    /// The next page, if there is one.
-    rest: Option<(&'a Load, &'a str, Page)>,
+    rest: Option<Pages>,
 }
 
-impl<'a> Listing<'a> {
-    fn of_key(key: &[u8]) -> Self {
-        Listing {
-            keys: vec![key.to_vec()].into_iter(),
-            rest: None,
-        }
-    }
-
-    /// It fails rather than leave out keys.
-    async fn of(load: &'a Load, bucket: &'a str, prefix: &[u8]) -> Result<Self, Failure> {
-        let is_strong = is_strong(declaration_of(&load.client, bucket).await?.as_ref());
-        let page = Page {
-            prefix: prefix.to_vec(),
-            start: None,
-            limit: Some(PAGE),
-            sloppy: (!is_strong).then_some(false),
+impl Listing {
+    fn of(load: &Load, bucket: &str, wanted: &Wanted) -> Self {
+        let (keys, rest) = match wanted {
+            Wanted::Key(key) => (vec![key.clone()], None),
+            Wanted::Prefix(prefix) => (Vec::new(), Some(Pages::new(&load.client, bucket, prefix.clone(), None))),
         };
-        Ok(Listing {
-            keys: Vec::new().into_iter(),
-            rest: Some((load, bucket, page)),
-        })
+        let keys = keys.into_iter();
+        Listing { keys, rest }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         while self.keys.len() == 0
-            && let Some((load, bucket, page)) = self.rest.take()
+            && let Some(rest) = &mut self.rest
+            && let Some(page) = rest.next_page().await?
         {
-            let listing = load.client.list(bucket, &page).await?;
-            self.keys = listing.keys.into_iter();
-            self.rest = listing.next.map(|next| {
-                (
-                    load,
-                    bucket,
-                    Page {
-                        start: Some(next),
-                        ..page
-                    },
-                )
-            });
+            self.keys = page.into_iter();
         }
         Ok(self.keys.next())
     }

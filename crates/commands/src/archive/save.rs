@@ -17,7 +17,7 @@ use crate::{
     output,
     patience::{Patience, until},
     report::{Outcome, Report},
-    target::{Target, without_quorums},
+    target::without_quorums,
 };
 
 /// Pause before nodes are asked again for their buckets. Restarted nodes catch up within seconds.
@@ -27,8 +27,7 @@ const ABSENT: &str = "Start the nodes that are down, or add --sloppy true, which
 
 const NEEDS_MAJORITY: &str = "a strong bucket needs a majority, also with --sloppy true; export the others with --bucket, or read stopped nodes with --data-dir";
 
-pub(crate) struct Save<'t> {
-    pub(crate) target: &'t Target,
+pub(crate) struct Save {
     pub(crate) client: Client,
     /// `None` for all buckets.
     pub(crate) bucket: Option<String>,
@@ -38,7 +37,7 @@ pub(crate) struct Save<'t> {
     pub(crate) concurrency: usize,
 }
 
-impl Save<'_> {
+impl Save {
     /// Reads all keys into an archive. Returns a report of the keys. If a key fails, an earlier archive stays as it was, because a backup
     /// must be complete.
     pub(crate) async fn run(self, destination: Destination<'_>) -> Result<Report, Failure> {
@@ -82,7 +81,7 @@ impl Save<'_> {
             let shared = Arc::new((Arc::clone(&patience), options.clone()));
             let before = writer.keys;
             let conflicts = conflicts_of(declaration.as_ref());
-            let mut keys = Keys::new(self.target, &bucket, self.prefix.clone(), options.sloppy, self.deadline)?;
+            let mut keys = Keys::new(&self.client, &bucket, self.prefix.clone(), options.sloppy);
             loop {
                 let page = match keys.next_page().await {
                     Ok(Some(page)) => page,
@@ -90,13 +89,13 @@ impl Save<'_> {
                     Err(error) if lacks_keys && is_empty_at_standby(&error) => break,
                     Err(error) => {
                         let failure = Failure::from(error);
-                        return Err(self
-                            .explain(if is_strong && self.bucket.is_none() {
-                                failure.and(NEEDS_MAJORITY)
-                            } else {
-                                failure
-                            })
-                            .await);
+                        let is_strong_among_all = is_strong && self.bucket.is_none();
+                        let failure = if is_strong_among_all {
+                            failure.and(NEEDS_MAJORITY)
+                        } else {
+                            failure
+                        };
+                        return Err(self.explain(failure).await);
                     }
                 };
                 let read = |key: Vec<u8>| {
@@ -158,10 +157,8 @@ impl Save<'_> {
             ..Page::default()
         };
         match self.client.list("annulus-export-of-all-buckets", &first).await {
-            Err(error) if error.status() == Some(403) => Err(Failure::Failed {
-                message: "this account may not read all buckets".to_owned(),
-                advice: Some("Use --bucket, or an account with --read '*'."),
-            }),
+            Err(error) if error.status() == Some(403) => Err(Failure::new("this account may not read all buckets")
+                .advise("Use --bucket, or an account with --read '*'.")),
             _ => Ok(()),
         }
     }
@@ -180,18 +177,14 @@ impl Save<'_> {
             }
             let absent = Absent::find(&self.client).await;
             if let Some(reason) = absent.reason().filter(|_| !absent.down.is_empty()) {
-                return Err(Failure::Failed {
-                    message: format!("too few nodes can name their buckets: {reason}"),
-                    advice: Some(ABSENT),
-                });
+                return Err(Failure::new(format!("too few nodes can name their buckets: {reason}")).advise(ABSENT));
             }
             if std::time::Instant::now() + PAUSE >= end {
-                return Err(Failure::Failed {
-                    message: "too few nodes could name their buckets, so some may be missing".to_owned(),
-                    advice: Some(
+                return Err(
+                    Failure::new("too few nodes could name their buckets, so some may be missing").advise(
                         "`annulus status` shows which nodes are not ready. Try again when they are, or use --bucket.",
                     ),
-                });
+                );
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -123,9 +123,7 @@ impl History {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (location, selection) = (&self.location, selection(&self.key)?);
         let backup = location.open().await?;
-        let (keys, lack) = changes(&backup, &selection)
-            .await
-            .map_err(|error| location.failed(error))?;
+        let (keys, lack) = location.check(changes(&backup, &selection).await)?;
         let (mut printed, mut had_value, mut count) = (Ok(()), false, 0);
         keys.changes_of_first(&self.key.bucket, |Change { time_ms, object, kind }| {
             let values = values_at(object, kind, time_ms);

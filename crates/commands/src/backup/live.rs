@@ -43,12 +43,11 @@ impl LiveChanges {
             if present.behind() < behind {
                 (behind, stuck_since) = (present.behind(), Instant::now());
             } else if stuck_since.elapsed() >= deadline {
-                return Err(Failure::Failed {
-                    message: format!("cannot find out which keys have changed after the span: {why}"),
-                    advice: Some(
+                return Err(
+                    Failure::new(format!("cannot find out which keys have changed after the span: {why}")).advise(
                         "Repeat this once the cause is gone. `annulus backup get` shows old values without a cluster.",
                     ),
-                });
+                );
             }
             sleep(RETRY).await;
         }

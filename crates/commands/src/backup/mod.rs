@@ -71,12 +71,15 @@ impl Location {
         Failure::new(format!("{}: {error}", self.address))
     }
 
+    /// Names the place in an error.
+    fn check<T>(&self, result: Result<T, impl std::fmt::Display>) -> Result<T, Failure> {
+        result.map_err(|error| self.failed(error))
+    }
+
     async fn open(&self) -> Result<Backup<Storage>, Failure> {
         let cipher = self.cipher()?;
-        let storage = Storage::open(&self.address).map_err(|why| self.failed(why))?;
-        let backup = Backup::open(storage, cipher)
-            .await
-            .map_err(|error| self.failed(error))?;
+        let storage = self.check(Storage::open(&self.address))?;
+        let backup = self.check(Backup::open(storage, cipher).await)?;
         if backup.is_cut() {
             eprintln!(
                 "warning: {}: the newest files are missing; the points before them are whole",
@@ -105,7 +108,7 @@ impl Location {
         let keys = backup
             .keys(point, selection, points, &|done, total| progress.show(done, total))
             .await;
-        keys.map_err(|error| self.failed(error))
+        self.check(keys)
     }
 }
 
@@ -132,7 +135,7 @@ impl At {
         } else {
             Moment::Point(time_ms)
         };
-        backup.point(moment).await.map_err(|error| location.failed(error))
+        location.check(backup.point(moment).await)
     }
 }
 

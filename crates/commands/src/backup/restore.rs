@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use annulus_backup::{Backup, Error, Point, Points, Span, Time, Wanted};
-use annulus_client::{BackupAccess, Client, Options, Quorum};
+use annulus_client::{BackupAccess, BackupRequests, Client, Options, Quorum};
 use serde::Serialize;
 
 use super::{At, Location, Progress, catalog, lacks, live::LiveChanges, storage::Storage};
@@ -90,8 +90,8 @@ impl Restore {
         let client = self.target.client()?;
         let cluster = client.cluster().await?;
         // The cluster's clock decides what has expired. An account may not be allowed to read it.
-        let now_ms = client
-            .backup_survey(None)
+        let now_ms = BackupRequests(&client)
+            .survey(None)
             .await
             .map_or_else(|_| now_ms(), |survey| survey.time_ms);
         let mut selection = self.selection.clone().resolve(self.bucket.take(), now_ms)?;
@@ -133,9 +133,7 @@ impl Restore {
         }
         let load = Load {
             may_replace: self.replace,
-            client: self
-                .target
-                .client_with(Client::builder().attempts(u32::MAX).deadline(self.transfer.deadline))?,
+            client: self.target.patient_client(self.transfer.deadline)?,
             selection,
             dating: None,
             // One replica that is behind must not hide a difference, and a hint is no restored key.
@@ -149,10 +147,7 @@ impl Restore {
             now_ms,
         };
         let restored = until_interrupted(async { Ok(load.run_backup(&backup, &mut report).await) }).await;
-        restored.map_err(|_| Failure::Failed {
-            message: format!("interrupted: {}", report.summary()),
-            advice: Some(REPEAT),
-        })??;
+        restored.map_err(|_| Failure::new(format!("interrupted: {}", report.summary())).advise(REPEAT))??;
         if report.is_empty() {
             eprintln!("note: no key was selected");
         }
@@ -198,9 +193,7 @@ impl Restore {
         let catalog::Catalog {
             mut declarations,
             access,
-        } = catalog::read(backup, &point)
-            .await
-            .map_err(|why| location.failed(why))?;
+        } = location.check(catalog::read(backup, &point).await)?;
         declarations.retain(|bucket, _| buckets.contains_key(bucket));
         for (bucket, _) in declarations.iter().filter(|(_, known)| known.lacks_keys == Some(true)) {
             let why = format!("this is a backup of a standby, which gets no keys of the strong bucket {bucket}");
@@ -307,7 +300,7 @@ impl Restore {
 async fn restore_accounts(client: &Client, access: &BackupAccess, report: &mut Report) -> u64 {
     let mut created = 0;
     for (name, account) in &access.accounts {
-        match client.restore_account(name, account).await {
+        match BackupRequests(client).restore_account(name, account).await {
             Ok(()) => created += 1,
             // Somebody has created it meanwhile.
             Err(error) if error.status() == Some(412) => {}

@@ -102,7 +102,7 @@ impl Run {
             Some(address) => Some(listen::bind(address).await?),
             None => None,
         };
-        let storage = Storage::create(&location.address).map_err(|why| location.failed(why))?;
+        let storage = location.check(Storage::create(&location.address))?;
         logs::start("annulus=info,annulus_backup=info", logs::LogFormat::Text, || {});
         if self.interval > LONGEST_INTERVAL_WITHOUT_WARNING {
             warn!("with such a long --interval, the console and the alert will say that the backup has stopped");

@@ -59,13 +59,8 @@ impl Serve {
             let why = "this command has no TLS; use a loopback address and a tunnel, or add --insecure";
             return Err(Failure::Usage(format!("--http {address}: {why}")));
         }
-        let mut point = backup
-            .point(Moment::Point(None))
-            .await
-            .map_err(|error| location.failed(error))?;
-        let catalog = catalog::read(&backup, &point)
-            .await
-            .map_err(|why| location.failed(why))?;
+        let mut point = location.check(backup.point(Moment::Point(None)).await)?;
+        let catalog = location.check(catalog::read(&backup, &point).await)?;
         let selection = Selection {
             bucket: self.bucket,
             keys: Wanted::ALL,

@@ -8,7 +8,9 @@ use std::{
 
 use annulus_backup::{Kind, Machine, Salt, Source, SourceError, Survey};
 use annulus_causality::ConflictPolicy;
-use annulus_client::{BackupAccess, BackupPosition, Cause, Client, Conflicts, Consistency, Declaration, Error};
+use annulus_client::{
+    BackupAccess, BackupPosition, BackupRequests, Cause, Client, Conflicts, Consistency, Declaration, Error,
+};
 use annulus_coordinator::BackedUp;
 use bytes::Bytes;
 
@@ -45,9 +47,8 @@ impl Cluster {
 impl Source for Cluster {
     async fn survey(&self) -> Result<Survey, SourceError> {
         let access_tag = self.known().access_tag.clone();
-        let survey = self
-            .client
-            .backup_survey(access_tag.as_deref())
+        let survey = BackupRequests(&self.client)
+            .survey(access_tag.as_deref())
             .await
             .map_err(classify)?;
         let known = &mut *self.known();
@@ -76,7 +77,10 @@ impl Source for Cluster {
     }
 
     async fn page(&self, bucket: &str, since: Option<&str>) -> Result<BackedUp, SourceError> {
-        let body = self.client.backup_page(bucket, since).await.map_err(classify)?;
+        let body = BackupRequests(&self.client)
+            .page(bucket, since)
+            .await
+            .map_err(classify)?;
         BackedUp::decode(body)
             .map_err(|error| SourceError::Away(format!("cannot read a page of bucket {bucket}: {error}")))
     }
@@ -86,7 +90,10 @@ impl Source for Cluster {
             id: id.to_owned(),
             tokens,
         };
-        self.client.put_backup_position(&position).await.map_err(classify)
+        BackupRequests(&self.client)
+            .put_position(&position)
+            .await
+            .map_err(classify)
     }
 }
 

@@ -60,7 +60,7 @@ impl Status {
         } else {
             backup.ranges().iter().try_for_each(output::line)?;
         }
-        backup.check_newest().map_err(|error| location.failed(error))?;
+        location.check(backup.check_newest())?;
         let complete_until = complete_until.ok_or_else(|| location.failed(Error::NoPoint))?;
         backup
             .check_needed_files()
@@ -106,7 +106,7 @@ impl Verify {
         let (backup, progress) = (location.open().await?, Progress::new("checking"));
         let verified = backup.verify(&|done, total| progress.show(done, total)).await;
         drop(progress);
-        let verified = verified.map_err(|error| location.failed(error))?;
+        let verified = location.check(verified)?;
         let flaws: Vec<String> = verified.flaws.iter().map(ToString::to_string).collect();
         if self.json {
             output::json(
@@ -125,12 +125,7 @@ impl Verify {
         if shown.is_empty() {
             Ok(())
         } else {
-            Err(Failure::Failed {
-                message: format!("{}: {}", location.address, shown.join("\n  ")),
-                advice: Some(
-                    "Points that need these files cannot be restored. Delete a damaged file, and `annulus backup run` takes a new snapshot if it needs one.",
-                ),
-            })
+            Err(Failure::new(format!("{}: {}", location.address, shown.join("\n  "))).advise("Points that need these files cannot be restored. Delete a damaged file, and `annulus backup run` takes a new snapshot if it needs one."))
         }
     }
 }

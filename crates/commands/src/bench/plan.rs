@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
@@ -14,81 +14,63 @@ use tokio::sync::Semaphore;
 /// Shortest sleep of the pacing thread: finer than the runtime's timer (1 ms), and far below the measured latencies.
 const RESOLUTION: Duration = Duration::from_micros(200);
 
-pub(super) enum Plan {
-    /// Each request is due as soon as a client is free.
-    Closed {
-        requests: u64,
-        given: AtomicU64,
-        end: Option<Instant>,
-        stopped: AtomicBool,
-    },
+pub(super) struct Plan {
+    requests: u64,
+    given: AtomicU64,
+    started: Instant,
+    pace: Pace,
+    /// In an open loop, it has a permit for each request that is due. It is closed when the benchmark is stopped.
+    due: Arc<Semaphore>,
+}
+
+enum Pace {
+    /// Each request is due as soon as a client is free, for this time at most.
+    Closed(Option<Duration>),
     /// Request i is due at `started + i / rate`.
-    Open {
-        requests: u64,
-        given: AtomicU64,
-        started: Instant,
-        rate: f64,
-        due: Arc<Semaphore>,
-    },
+    Open(f64),
 }
 
 impl Plan {
-    pub(super) fn closed(requests: u64, length: Option<Duration>) -> Self {
-        let end = length.map(|length| Instant::now() + length);
-        Self::Closed {
+    fn new(requests: u64, pace: Pace) -> Self {
+        Self {
             requests,
             given: AtomicU64::new(0),
-            end,
-            stopped: AtomicBool::new(false),
+            started: Instant::now(),
+            pace,
+            due: Arc::new(Semaphore::new(0)),
         }
+    }
+
+    pub(super) fn closed(requests: u64, length: Option<Duration>) -> Self {
+        Self::new(requests, Pace::Closed(length))
     }
 
     /// Starts a thread that paces the requests, because the runtime's timer is too coarse.
     pub(super) fn open(rate: f64, requests: u64, clients: u32) -> Self {
-        let (started, due) = (Instant::now(), Arc::new(Semaphore::new(0)));
-        let permits = Arc::clone(&due);
+        let plan = Self::new(requests, Pace::Open(rate));
+        let (started, permits) = (plan.started, Arc::clone(&plan.due));
         thread::spawn(move || pace(started, rate, requests, clients, &permits));
-        Self::Open {
-            requests,
-            given: AtomicU64::new(0),
-            started,
-            rate,
-            due,
-        }
+        plan
     }
 
     /// Waits until the next request is due and returns when that was. Returns `None` when there are no more.
     pub(super) async fn next(&self) -> Option<Instant> {
-        match self {
-            Self::Closed {
-                requests,
-                given,
-                end,
-                stopped,
-            } => {
+        let take = || Some(self.given.fetch_add(1, Ordering::Relaxed)).filter(|index| *index < self.requests);
+        match self.pace {
+            Pace::Closed(length) => {
                 let now = Instant::now();
-                let over = stopped.load(Ordering::Relaxed) || end.is_some_and(|end| now >= end);
-                (!over && given.fetch_add(1, Ordering::Relaxed) < *requests).then_some(now)
+                let is_over = self.due.is_closed() || length.is_some_and(|length| now >= self.started + length);
+                (!is_over && take().is_some()).then_some(now)
             }
-            Self::Open {
-                requests,
-                given,
-                started,
-                rate,
-                due,
-            } => {
-                due.acquire().await.ok()?.forget();
-                let index = given.fetch_add(1, Ordering::Relaxed);
-                (index < *requests).then(|| *started + Duration::from_secs_f64(index as f64 / rate))
+            Pace::Open(rate) => {
+                self.due.acquire().await.ok()?.forget();
+                Some(self.started + Duration::from_secs_f64(take()? as f64 / rate))
             }
         }
     }
 
     pub(super) fn stop(&self) {
-        match self {
-            Self::Closed { stopped, .. } => stopped.store(true, Ordering::Relaxed),
-            Self::Open { due, .. } => due.close(),
-        }
+        self.due.close();
     }
 }
 

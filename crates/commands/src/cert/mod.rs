@@ -54,10 +54,7 @@ pub(crate) enum Cert {
         target: Target,
     },
     /// Show the serial numbers of all revoked certificates
-    Revoked {
-        #[command(flatten)]
-        target: Target,
-    },
+    Revoked(Target),
 }
 
 #[derive(clap::Args)]
@@ -107,7 +104,7 @@ impl Cert {
             }
             Self::List { dir } => show(&folder::list(&dir)?),
             Self::Revoke { which, target } => revoke(&which, &target).await,
-            Self::Revoked { target } => match &target.client()?.revocations().await?[..] {
+            Self::Revoked(target) => match &target.client()?.revocations().await?[..] {
                 all if target.json => output::json(&all),
                 [] => output::line("no certificate is revoked"),
                 all => {

@@ -162,10 +162,10 @@ impl Import {
         let loaded = until_interrupted(import.pass(job, source, &mut report)).await;
         let finished = report.finish(import.json);
         match loaded {
-            Err(Failure::Failed { message, .. }) if !import.is_dry => Err(Failure::Failed {
-                message: format!("{message}; the import is incomplete, and what it has stored stays"),
-                advice: Some(REPEAT),
-            }),
+            Err(Failure::Failed { message, .. }) if !import.is_dry => Err(Failure::new(format!(
+                "{message}; the import is incomplete, and what it has stored stays"
+            ))
+            .advise(REPEAT)),
             loaded => loaded.and(finished),
         }
     }

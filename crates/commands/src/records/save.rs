@@ -62,7 +62,7 @@ impl Save<'_> {
             self.options.clone()
         };
         let (deadline, prefix) = (self.transfer.deadline, self.prefix.clone());
-        let mut keys = Keys::new(self.target, self.bucket, prefix, options.sloppy, deadline)?;
+        let mut keys = Keys::new(&self.client, self.bucket, prefix, options.sloppy);
         let (mut out, patience) = (BufWriter::new(file), Patience::new(deadline));
         let mut report = Report::new("export", "written", None);
         while let Some(page) = keys.next_page().await? {
