@@ -80,6 +80,7 @@ pub(crate) fn encode(header: &Header, body: &[u8], cipher: Option<&dyn Cipher>, 
     .concat();
     let checksum = blake3::hash(&file);
     file.extend_from_slice(checksum.as_bytes());
+    debug_assert!(head_bytes(&file) == file.len(), "a reader finds where the body begins");
     file.extend_from_slice(&body);
     (file.into(), checksum.to_string())
 }

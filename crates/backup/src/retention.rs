@@ -40,6 +40,10 @@ pub(crate) async fn trim<P: Place>(
     cutoff_ms: u64,
     slack_ms: u64,
 ) -> Result<bool, Error> {
+    debug_assert!(
+        header.point.is_some_and(|newest| cutoff_ms <= newest.time_ms),
+        "the newest point is never given up"
+    );
     // Ranges are in the order of their files. After the cluster's clock was set back, their times are not.
     let Some(begun) = header.ranges.iter().rposition(|range| range.from_ms < cutoff_ms) else {
         return Ok(false);
@@ -70,6 +74,7 @@ pub(crate) async fn trim<P: Place>(
 pub(crate) async fn sweep<P: Place>(files: &Files<P>, header: &mut Header) -> Result<(), Error> {
     let end = header.floor.min(header.swept + SWEEP);
     if header.swept < end {
+        debug_assert!(end <= header.number, "the newest file is never deleted");
         files.place.delete((header.swept..end).map(name_of).collect()).await?;
         header.swept = end;
     }

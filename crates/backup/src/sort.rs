@@ -161,7 +161,12 @@ impl Merge<'_> {
             return Ok(None);
         };
         let record = rest(name, &mut self.cursors[run].reader).map_err(io::Error::other)?;
-        self.advance(run).map(|()| Some(record))
+        self.advance(run)?;
+        debug_assert!(
+            self.peek().is_none_or(|next| *next >= *record.name),
+            "each run is sorted"
+        );
+        Ok(Some(record))
     }
 
     fn advance(&mut self, run: usize) -> io::Result<()> {

@@ -89,6 +89,10 @@ impl Timeline {
                 switches.push((self.points.len(), current));
             }
         }
+        debug_assert!(
+            self.points.last().is_none_or(|(file, _)| *file <= header.number),
+            "points come in the order of their files"
+        );
         self.points.push((header.number, time_ms));
     }
 
@@ -132,6 +136,10 @@ impl<F: FnMut(Change<'_>)> Replay<'_, F> {
     /// Records must come in the order of their files.
     pub(crate) fn add(&mut self, file: u64, generation: u64, object: Object, hidden: &HiddenChanges) {
         let point = self.points.partition_point(|(of_point, _)| *of_point < file);
+        debug_assert!(
+            self.pending.is_none_or(|pending| pending <= point),
+            "records come in the order of their files"
+        );
         self.look_before(point);
         if point > 0 {
             let written = object.versions().iter().map(|(_, version)| version.modified.millis);

@@ -225,6 +225,11 @@ impl Writer {
                 (header.generations, header.number + 1)
             }
         };
+        debug_assert!(id <= header.generations, "no later generation gets this ID");
+        debug_assert!(
+            both.current.as_ref().is_none_or(|current| current.id <= id),
+            "a later generation has a greater ID"
+        );
         if !page.keys.is_empty() {
             put_page(&mut self.body, bucket, id, page);
             header.has_changes |= which == Which::Current;
@@ -301,6 +306,11 @@ impl Writer {
             schedule.latest_every
         };
         let (time_ms, interval_ms) = (self.time_ms(), (schedule.interval + unrecorded).as_millis() as u64);
+        debug_assert!(complete_until_ms <= time_ms, "a point is not complete beyond its time");
+        debug_assert!(
+            self.header.current().count() == self.header.buckets.len(),
+            "a point has a snapshot of each bucket"
+        );
         let is_in_time = |range: &Range| (range.to_ms..=range.to_ms + interval_ms + LATE_MS).contains(&time_ms);
         let is_whole = |range: &Range| self.header.point.is_some_and(|point| point.file == range.files.1);
         let continues = self
@@ -316,6 +326,10 @@ impl Writer {
             time_ms,
             complete_until_ms,
         };
+        debug_assert!(
+            self.header.ranges.last().is_none_or(|last| last.files.1 <= file),
+            "ranges are in the order of their files"
+        );
         match self.header.ranges.last_mut().filter(|_| continues) {
             Some(range) => (range.to_ms, range.files.1) = (time_ms, file),
             None => self.header.ranges.push(Range {
@@ -349,6 +363,14 @@ impl Writer {
         self.check_newest_exists(files).await?;
         let (time_ms, header) = (self.time_ms(), &mut self.header);
         header.number += 1;
+        debug_assert!(
+            mark.is_none_or(|mark| mark.file == header.number),
+            "a point ends with its own file"
+        );
+        debug_assert!(
+            header.catalog.0 <= header.number && header.current().all(|(_, current)| current.start <= header.number),
+            "a file needs no later one"
+        );
         header.previous = std::mem::take(&mut self.checksum);
         (header.time_ms, header.point_before, header.point) = (time_ms, header.point, mark.or(header.point));
         let (content, checksum) = file::encode(header, &self.body, files.cipher.as_deref(), salt);

@@ -14,6 +14,7 @@ const MOST_BYTES: usize = 64 << 20;
 
 /// The body in its compressed form, if that is shorter.
 pub fn pack(body: Vec<u8>) -> Vec<u8> {
+    debug_assert!(!body.starts_with(HEADER), "a plain body must not look compressed");
     if !(LEAST_BYTES..=MOST_BYTES).contains(&body.len()) {
         return body;
     }

@@ -77,6 +77,8 @@ impl Quorum {
             required_further: Vec::new(),
         };
         quorum.seat(owners, 1);
+        debug_assert!(required >= 1 || owners.is_empty(), "a request needs an answer");
+        debug_assert!(quorum.seats.len() == owners.len(), "the owners of a key are distinct");
         quorum
     }
 
@@ -84,6 +86,11 @@ impl Quorum {
     pub fn and(mut self, owners: &[NodeId], required: u8) -> Quorum {
         if required > 0 && !owners.is_empty() {
             self.required_further.push(required);
+            debug_assert!(usize::from(required) <= owners.len(), "a group can meet its quorum");
+            debug_assert!(
+                self.required_further.len() < Groups::BITS as usize,
+                "each group has a bit"
+            );
             self.seat(owners, 1 << self.required_further.len());
         } else {
             self.seat(owners, 0);
@@ -209,6 +216,12 @@ impl Quorum {
     /// Records that `holder` was asked on behalf of `owner`, which has not answered.
     pub fn ask(&mut self, owner: NodeId, holder: NodeId) {
         assert!(!self.holds(holder), "one node never counts twice in a quorum");
+        debug_assert!(
+            self.in_state(State::Idle)
+                .chain(self.in_state(State::Failed))
+                .any(|free| free == owner),
+            "only one node at a time answers for an owner"
+        );
         if let Some(seat) = self.seats.iter_mut().find(|seat| seat.owner == owner) {
             seat.holder = holder;
             seat.is_hint = holder != owner;
@@ -241,7 +254,9 @@ impl Quorum {
     /// Withdraws the answer of `owner`. It was not sufficient, so the owner is asked again.
     pub fn reopen(&mut self, owner: NodeId) {
         let answered = |seat: &&mut Seat| seat.owner == owner && seat.holder == owner && seat.state == State::Answered;
-        if let Some(seat) = self.seats.iter_mut().find(answered) {
+        let seat = self.seats.iter_mut().find(answered);
+        debug_assert!(seat.is_some(), "only an owner's own answer is withdrawn");
+        if let Some(seat) = seat {
             seat.state = State::Waiting;
         }
     }

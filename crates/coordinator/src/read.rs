@@ -105,12 +105,10 @@ impl ReadRound {
         seen: CausalContext,
         steps: &mut Vec<ReadStep>,
     ) -> ReadRound {
-        let mut quorum = Quorum::new(who.owners, required);
-        for group in who.further {
-            quorum = quorum.and(&group.owners, group.required);
-            let away = group.iter().filter(|(_, reachable)| !**reachable);
-            away.for_each(|(owner, _)| quorum.exclude(*owner));
-        }
+        let mut quorum = who.quorum(required);
+        let further = who.further.iter().flat_map(FurtherOwners::iter);
+        let away = further.filter(|(_, reachable)| !**reachable);
+        away.for_each(|(owner, _)| quorum.exclude(*owner));
         let mut known = PerOwner::new();
         let local_digest = local.as_ref().map(Object::digest);
         let local_dots = local.iter().flat_map(Object::dots).collect();
@@ -167,6 +165,7 @@ impl ReadRound {
 
     /// Requires the answers of this many confirmed owners, even if the read is sloppy.
     pub fn needs(mut self, least: u8) -> ReadRound {
+        debug_assert!(least <= self.quorum.required(), "the quorum covers the session");
         self.least = least;
         self
     }
@@ -176,6 +175,7 @@ impl ReadRound {
     /// An owner with the same versions may have seen a value and its delete, both of which the coordinator has missed. A write that did not
     /// cover that value would leave it at a third owner, and reads would show it after the write.
     pub fn before_write(mut self) -> ReadRound {
+        debug_assert!(self.same.is_empty() && self.unconfirmed == 0, "nobody has answered yet");
         self.local = self.local_digest.map(|_| Box::new(self.merged.clone()));
         self
     }
@@ -252,6 +252,10 @@ impl ReadRound {
             return self.on_failure(from, steps);
         }
         if let (Some(owner), Some(digest)) = (self.quorum.answer(from), self.local_digest) {
+            debug_assert!(
+                self.known.iter().all(|(known, _)| *known != owner),
+                "an owner has one digest"
+            );
             self.known.push((owner, digest));
             self.same.push(owner);
             self.recheck_same(steps);
@@ -308,6 +312,7 @@ impl ReadRound {
     /// A fallback has sent its hints. They never count towards `r`.
     pub fn on_hints(&mut self, from: NodeId, object: Object, steps: &mut Vec<ReadStep>) {
         if let Some(place) = self.hints.iter().position(|&fallback| fallback == from) {
+            debug_assert!(self.mode == Mode::Sloppy, "a strict read asks no fallback");
             self.hints.swap_remove(place);
             if planted(Mutant::HintCountsForRead) {
                 self.quorum.answer(from);

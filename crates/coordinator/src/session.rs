@@ -172,6 +172,7 @@ impl Session {
         for spread in [Spread::Majority, Spread::Somewhere, Spread::Nowhere] {
             while !fits(self) && self.forget(spread, self.partitions.len().div_ceil(8)) > 0 {}
         }
+        debug_assert!(self.partitions.is_empty() || fits(self), "the token keeps to its limit");
         before - self.partitions.len()
     }
 
@@ -192,7 +193,12 @@ impl Session {
 
     /// Returns the token. Call [`Session::shorten`] before.
     pub fn seal(&self, key: &TokenKey) -> String {
-        key.seal_bytes(SCOPE, &self.compact())
+        let content = self.compact();
+        debug_assert!(
+            Session::decode(content.clone().into()).as_ref() == Some(self),
+            "the token has the whole session"
+        );
+        key.seal_bytes(SCOPE, &content)
     }
 
     /// The content of a compact token. The clocks of most partitions have the same actors, and differ only in how many dots of each they

@@ -28,6 +28,30 @@ pub struct Participants<'a> {
     pub remote: &'a [(NodeId, u8)],
 }
 
+impl Participants<'_> {
+    /// A quorum of all owners, in which none has been asked.
+    pub(crate) fn quorum(&self, required: u8) -> Quorum {
+        debug_assert!(self.owners.len() == self.reachable.len(), "one flag for each owner");
+        debug_assert!(!self.fallbacks.contains(&self.me), "the coordinator is not listed");
+        let mut quorum = Quorum::new(self.owners, required);
+        for group in self.further {
+            debug_assert!(group.owners.len() == group.reachable.len(), "one flag for each owner");
+            quorum = quorum.and(&group.owners, group.required);
+        }
+        debug_assert!(
+            !self.fallbacks.iter().any(|node| quorum.is_idle(*node)),
+            "no owner is a fallback"
+        );
+        debug_assert!(
+            self.remote
+                .iter()
+                .all(|(node, _)| *node != self.me && quorum.is_idle(*node)),
+            "remote nodes are other owners"
+        );
+        quorum
+    }
+}
+
 /// A further group of owners, of which some must answer too: those in the other ring while the ring changes, or those in another region.
 #[derive(Clone, Debug)]
 pub struct FurtherOwners {
@@ -100,7 +124,7 @@ impl WriteRound {
             fallbacks.push(who.me);
         }
         let mut round = WriteRound {
-            quorum: Quorum::new(who.owners, required),
+            quorum: who.quorum(required),
             me: who.me,
             me_is_owner,
             mode,
@@ -108,9 +132,7 @@ impl WriteRound {
             remote: who.remote.to_vec(),
             relayed: Vec::new(),
         };
-        for group in who.further {
-            round.quorum = round.quorum.and(&group.owners, group.required);
-        }
+
         let further = who.further.iter().flat_map(FurtherOwners::iter);
         for (&owner, &reachable) in who.owners.iter().zip(who.reachable).chain(further) {
             if !round.quorum.is_idle(owner) {
@@ -127,6 +149,7 @@ impl WriteRound {
                 round.replace(owner, steps);
             }
         }
+        debug_assert!(round.quorum.idle().next().is_none(), "a write leaves out no owner");
         if let Some(regions) = who.remote.iter().map(|(_, region)| *region).max() {
             (0..=regions).for_each(|region| round.relay(region, |_| true, steps));
         }
@@ -211,6 +234,10 @@ impl WriteRound {
     /// Keeps `fallback` in reserve instead of sending it a hint. The absent owner gets the write later, from the log of this node. Returns
     /// false, and changes nothing, if this node is not an owner or the quorum may need the fallback.
     pub fn keep_in_reserve(&mut self, fallback: NodeId) -> bool {
+        debug_assert!(
+            fallback != self.me && !self.fallbacks.contains(&fallback),
+            "a fallback is in reserve once"
+        );
         let mut without = self.quorum.clone();
         without.fail(fallback);
         // Do not count on remote owners: no fallback replaces one that fails.
@@ -245,6 +272,7 @@ impl WriteRound {
         }
         match self.fallbacks.pop() {
             Some(fallback) => {
+                debug_assert!(!(fallback == self.me && self.me_is_owner), "an owner keeps no hint");
                 if self.mode == Mode::Sloppy || planted(Mutant::StrictCountsFallbacks) {
                     self.quorum.ask(owner, fallback);
                 }

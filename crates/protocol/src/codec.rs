@@ -18,10 +18,11 @@ mod stored;
 pub(crate) mod value;
 
 use annulus_causality::{DecodeError, Reader};
-use annulus_coordinator::Reply;
+use annulus_coordinator::{Answer, Reply};
 use bytes::Bytes;
 
 use crate::message::Message;
+use crate::packed::PACKED;
 use crate::peer::{Inquiry, PeerForward, PeerList, PeerRead, PeerRelay, PeerWrite, Promise, Testimony};
 use crate::regions::{RegionLag, RegionReport};
 use value::{Tagged, Wire};
@@ -48,7 +49,9 @@ impl Message {
     ///
     /// [`Failure::NotReady`]: annulus_coordinator::Failure::NotReady
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let start = out.len();
         self.put(out);
+        debug_assert!(out[start] != PACKED, "a message must not look like a packed frame");
     }
 
     /// Decodes a message. Safe for untrusted input: memory use is at most a small multiple of the frame's length.
@@ -81,6 +84,13 @@ impl Message {
 
 /// Appends a reply as [`Message::Forwarded`] carries it.
 pub fn encode_reply(reply: &Reply, out: &mut Vec<u8>) {
+    debug_assert!(
+        matches!(
+            reply,
+            Err(_) | Ok(Answer::Found(_) | Answer::Written(_) | Answer::Merged(_) | Answer::NotMerged(_))
+        ),
+        "only replies about a key are forwarded"
+    );
     reply.put(out);
 }
 

@@ -82,7 +82,8 @@ pub(crate) fn append_frame_within(
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
     write(out);
-    let payload = &out[start + FRAME_HEADER_BYTES..];
+    let (header, payload) = out[start..].split_at(FRAME_HEADER_BYTES);
+    debug_assert!(header == [0; FRAME_HEADER_BYTES], "the writer only appends");
     let (length, checksum) = (payload.len() as u64, checksum(payload));
     let length = match u32::try_from(length) {
         Ok(length) if length <= limit => length,
@@ -106,12 +107,6 @@ fn check(bytes: &[u8], expected: u32) -> Result<(), FrameError> {
         computed if computed == expected => Ok(()),
         computed => Err(FrameError::Checksum { expected, computed }),
     }
-}
-
-struct Header {
-    length: u32,
-    length_checksum: u32,
-    payload_checksum: u32,
 }
 
 /// Splits a stream of bytes into payloads. Memory use depends on the bytes received, not on the length that a frame claims.
@@ -146,6 +141,10 @@ impl FrameReader {
             self.buffer
                 .reserve(self.missing().min(self.buffer.len()).max(BLOCK_BYTES));
         }
+        debug_assert!(
+            self.buffer.capacity() - self.buffer.len() >= LEAST_ROOM_BYTES,
+            "a read without room would look like the end"
+        );
         &mut self.buffer
     }
 
@@ -161,12 +160,7 @@ impl FrameReader {
     }
 
     fn parse(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(Header {
-            length,
-            length_checksum,
-            payload_checksum,
-        }) = self.header()
-        else {
+        let Some([length, length_checksum, payload_checksum]) = self.header() else {
             return Ok(None);
         };
         check(&length.to_le_bytes(), length_checksum)?;
@@ -186,19 +180,16 @@ impl FrameReader {
         Ok(Some(payload))
     }
 
-    fn header(&self) -> Option<Header> {
+    /// The length of the next payload, the checksum of that length, and the checksum of the payload.
+    fn header(&self) -> Option<[u32; 3]> {
         let mut bytes = self.buffer.get(..FRAME_HEADER_BYTES)?;
-        Some(Header {
-            length: bytes.get_u32_le(),
-            length_checksum: bytes.get_u32_le(),
-            payload_checksum: bytes.get_u32_le(),
-        })
+        Some([(); 3].map(|()| bytes.get_u32_le()))
     }
 
     fn missing(&self) -> usize {
         let whole = self
             .header()
-            .map_or(0, |header| header.length as usize + FRAME_HEADER_BYTES);
+            .map_or(0, |[length, ..]| length as usize + FRAME_HEADER_BYTES);
         whole.saturating_sub(self.buffer.len())
     }
 

@@ -91,6 +91,7 @@ impl Opening {
             }
             Self::Refused(refused) => {
                 put_u8(out, REFUSED);
+                debug_assert!(refused.reason.len() <= MAX_REASON_BYTES, "a refusal fits its frame");
                 put_bytes(out, refused.reason.as_bytes());
                 if let Some(duplicate) = &refused.duplicate {
                     put_bytes(out, duplicate.as_bytes());
@@ -204,6 +205,7 @@ impl Handshake {
 
     /// Continues with the messages. Keeps the bytes that have already arrived.
     pub fn into_frames(self) -> FrameReader {
+        debug_assert!(self.greeted, "messages follow the opening");
         self.frames.with_limit(MAX_FRAME_BYTES)
     }
 }

@@ -9,13 +9,13 @@
 use bytes::{Bytes, BytesMut};
 use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size};
 
-use crate::frame::{FrameError, FrameReader, MAX_FRAME_BYTES, append_frame};
+use crate::frame::{FRAME_HEADER_BYTES, FrameError, FrameReader, MAX_FRAME_BYTES, append_frame};
 
 /// The longest part. A frame never expands to more than this.
 pub const MAX_PART_BYTES: usize = 128 << 10;
 
 /// The tag of a packed frame. No message has it.
-const PACKED: u8 = 0xff;
+pub(crate) const PACKED: u8 = 0xff;
 
 /// The tag, and the length of the part in four bytes.
 const HEADER_BYTES: usize = 5;
@@ -67,6 +67,8 @@ impl Packer {
     /// # Errors
     /// None, if `part` has at most [`MAX_PART_BYTES`].
     pub fn append(&mut self, out: &mut Vec<u8>, part: &[u8]) -> Result<(), FrameError> {
+        let longest = out.len() + FRAME_HEADER_BYTES + HEADER_BYTES + part.len();
+        debug_assert!(self.rest == 0 || self.futile == 0, "a packer that rests does not try");
         append_frame(out, |payload| {
             let start = payload.len();
             payload.push(PACKED);
@@ -77,6 +79,7 @@ impl Packer {
                 let length =
                     compress_into_with_dict(part, &mut payload[from..], &self.dictionary.0).unwrap_or(usize::MAX);
                 if length <= part.len() - part.len() / 32 {
+                    debug_assert!(!part.is_empty(), "the length 0 marks a part that is not compressed");
                     (self.last_rest, self.futile) = (0, 0);
                     return payload.truncate(from + length);
                 }
@@ -91,6 +94,7 @@ impl Packer {
             payload.extend_from_slice(&[0; HEADER_BYTES - 1]);
             payload.extend_from_slice(part);
         })?;
+        debug_assert!(out.len() <= longest, "packing adds only a header");
         self.dictionary.push(part);
         Ok(())
     }
@@ -146,11 +150,8 @@ impl Unpacker {
 
 /// Appends the part that a packed frame contains. Nothing is allocated before the length is checked.
 fn unpack(payload: &[u8], dictionary: &mut Dictionary, into: &mut BytesMut) -> Result<(), FrameError> {
-    let (header, content) = payload.split_at_checked(HEADER_BYTES).ok_or(FrameError::Packed)?;
-    let length = header[1..]
-        .iter()
-        .rev()
-        .fold(0, |length, &byte| length << 8 | usize::from(byte));
+    let ([_, length @ ..], content) = payload.split_first_chunk::<HEADER_BYTES>().ok_or(FrameError::Packed)?;
+    let length = u32::from_le_bytes(*length) as usize;
     if length.max(content.len()) > MAX_PART_BYTES {
         return Err(FrameError::Packed);
     }

@@ -19,8 +19,7 @@
 //! A topology has another format number. It contains rings, each with its length `u32`.
 //!
 //! The format number says which optional parts follow. **A stored ring or topology must always encode to the same bytes again.** The hash of a
-//! ring's bytes is its [fingerprint](Ring::fingerprint), which is in the feed tokens that clients keep. Voters store the bytes of a topology,
-//! and a proposer compares them with its own.
+//! ring's bytes is its [fingerprint](Ring::fingerprint), which is in the feed tokens that clients keep.
 
 use crate::group::Group;
 use crate::topology::{Founder, Founding};
@@ -103,6 +102,7 @@ pub(crate) fn encode(ring: &Ring, out: &mut Vec<u8>) {
 const RESERVED: u8 = 0x80;
 
 fn put_text(text: &str, out: &mut Vec<u8>) {
+    assert!(text.len() <= usize::from(u8::MAX), "the length of a name has one byte");
     out.push(text.len() as u8);
     out.extend(text.as_bytes());
 }
@@ -224,6 +224,11 @@ pub(crate) fn encode_topology(topology: &Topology, out: &mut Vec<u8>) {
     }
     out.push(u8::from(topology.change.is_some()));
     if let Some(change) = &topology.change {
+        debug_assert!(change.id <= topology.epoch, "a change has the ID of a past epoch");
+        debug_assert!(
+            change.next.layout().follows(topology.ring.layout()),
+            "partitions are only divided"
+        );
         out.extend(change.id.to_le_bytes());
         put_ring(&change.next, out);
         put_partitions(change.partitions_before, out);
@@ -234,6 +239,7 @@ pub(crate) fn encode_topology(topology: &Topology, out: &mut Vec<u8>) {
         out.extend(change.lost.iter().flat_map(|node| node.0.to_le_bytes()));
         put_moves(change.moves, out);
     }
+    debug_assert!(topology.past.len() <= usize::from(u8::MAX), "the count has one byte");
     out.push(topology.past.len() as u8);
     for past in &topology.past {
         out.extend(past.id.to_le_bytes());

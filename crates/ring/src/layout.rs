@@ -85,6 +85,8 @@ impl Layout {
         }
         next.splits.push(Split { from, to, buckets });
         next.partitions = self.partitions.after_splits(to.branch());
+        debug_assert!(next.follows(self), "a split only divides partitions");
+        debug_assert!(next.split_of(to).is_some(), "a branch has the number of its split");
         Some((next, to))
     }
 

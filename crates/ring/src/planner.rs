@@ -134,6 +134,7 @@ fn place(previous: Option<&Ring>, members: &[Member], partitions: Partitions, co
     let mut draft = Draft::adopt(before, domains, targets, copies);
     queue::hand_out(&mut draft, version);
     paths::balance(&mut draft);
+    debug_assert!(draft.loads == draft.targets, "the targets can always be met");
     order::ordered_table(&draft)
 }
 

@@ -47,6 +47,10 @@ pub(crate) fn lists(domains: &Domains, table: &[u16], copies: usize, width: usiz
     let (mut apart, mut on_same_machine) = (Vec::new(), Vec::new());
     for (list, owners) in lists.chunks_exact_mut(width).zip(table.chunks_exact(copies)).rev() {
         order.bring_forward(owners);
+        debug_assert!(
+            order.iter().take(copies).eq(owners.iter().copied()),
+            "ring order begins with the owners"
+        );
         apart.extend_from_slice(owners);
         for node in order.iter().skip(copies) {
             let has_all_machines = apart.len() >= machines.count();
@@ -59,6 +63,7 @@ pub(crate) fn lists(domains: &Domains, table: &[u16], copies: usize, width: usiz
                 apart.push(node);
             }
         }
+        debug_assert!(apart.len() + on_same_machine.len() >= width, "the list is full");
         apart[copies..].order_by_key(|&node| zones.repeats(node, owners));
         let nodes = apart.drain(..).chain(on_same_machine.drain(..));
         list.iter_mut().zip(nodes).for_each(|(slot, node)| *slot = node);

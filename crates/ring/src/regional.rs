@@ -216,6 +216,7 @@ impl Lists {
                 nodes.extend_from_slice(&ring.list(index)[ring.copies().min(*copies)..]);
             }
         }
+        debug_assert!(nodes.len() == partitions as usize * width, "all regions divide alike");
         Lists { nodes, owners, width }
     }
 }

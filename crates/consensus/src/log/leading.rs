@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{Progress, ProgressState, SnapshotStatus};
 
-use super::config::{Member, Wanted};
+use super::config::{Config, Member, Wanted};
 use super::message::{Envelope, Point, Step, context_of};
 use super::replica::{Replica, changes};
 
@@ -105,6 +105,10 @@ impl Replica {
         let unknown: Vec<u64> = unknown.filter(|node| !is_known(*node) && is_reachable(*node)).collect();
         let has_caught_up = |member: Member| is_reachable(member.node) && self.has_caught_up(member);
         if let Some(next) = config.next(wanted, &self.present, has_caught_up) {
+            debug_assert!(
+                Config::from_bytes(&next.to_bytes()).as_ref() == Some(&next),
+                "all replicas accept the next configuration"
+            );
             let change = changes(config, &next).pop().expect("there is at least one change");
             let _ = self.raw.propose_conf_change(next.to_bytes().into(), change);
         }

@@ -390,6 +390,11 @@ impl Replica {
         out.appended = entries.iter().map(|entry| (entry.index, Entry::of(entry))).collect();
         store.append(entries);
         if let Some(hard) = ready.hs() {
+            debug_assert!(hard.term >= store.state.term, "the term never falls");
+            debug_assert!(
+                hard.term > store.state.term || [0, hard.vote].contains(&store.state.vote),
+                "a replica votes once in a term"
+            );
             (store.state.term, store.state.vote, store.state.commit) = (hard.term, hard.vote, hard.commit);
         }
         out.has_changed |= ready.must_sync() || ready.hs().is_some();
@@ -432,6 +437,7 @@ impl Replica {
                 term: entry.term,
                 index: entry.index,
             };
+            debug_assert!(at.index == self.state().applied + 1, "entries are applied in order");
             self.raw.mut_store().state.applied = at.index;
             let Entry {
                 is_config, mut data, ..

@@ -76,11 +76,16 @@ impl Store {
     /// Adds entries, in place of those from the first one's index on.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
+        debug_assert!(first.index > self.state.applied, "an applied entry is never replaced");
         let replaced = self.entries.drain(self.offset(first.index)..);
         self.bytes -= replaced.map(|entry| size(&entry)).sum::<usize>();
         self.bytes += entries.iter().map(size).sum::<usize>();
         self.entries.extend(entries);
         self.state.last = self.state.dropped.index + self.entries.len() as u64;
+        debug_assert!(
+            self.entries.back().is_some_and(|entry| entry.index == self.state.last),
+            "the log has no gaps"
+        );
     }
 
     /// Drops the applied entries up to this one. Returns whether there were any.
@@ -102,6 +107,7 @@ impl Store {
 
     /// Replaces all entries by a snapshot.
     pub(super) fn restart_at(&mut self, last: Point, config: Config) {
+        debug_assert!(last.index >= self.state.applied, "a snapshot undoes no applied entry");
         (self.entries, self.bytes) = (VecDeque::new(), 0);
         let state = &mut self.state;
         (state.dropped, state.applied, state.last, state.config) = (last, last.index, last.index, config);

@@ -45,6 +45,7 @@ wire_as! { TokenHash as [u8; 32], |hash| hash.0, |bytes| Some(TokenHash(bytes)) 
 
 impl Wire for Serial {
     fn put(&self, out: &mut Vec<u8>) {
+        debug_assert!(matches!(self.as_bytes(), [1..=255, ..]), "a serial has no leading 0");
         put_bytes(out, self.as_bytes());
     }
 

@@ -11,6 +11,10 @@ wire_struct!(ClockRange { first, count, hash });
 
 impl Wire for PartitionId {
     fn put(&self, out: &mut Vec<u8>) {
+        debug_assert!(
+            PartitionId::numbered(self.placement, self.number()) == Some(*self),
+            "a number names one partition"
+        );
         self.placement.declared().put(out);
         self.number().put(out);
     }

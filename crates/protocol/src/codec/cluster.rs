@@ -30,6 +30,7 @@ const HAS_BRANCH: u8 = 0x80;
 
 impl Wire for Placement {
     fn put(&self, out: &mut Vec<u8>) {
+        debug_assert!(self.number() & HAS_BRANCH == 0, "the flag is no part of a number");
         match self.branch() {
             0 => out.push(self.number()),
             branch => out.extend([self.number() | HAS_BRANCH, branch]),

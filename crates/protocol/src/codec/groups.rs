@@ -18,7 +18,9 @@ wire_as! {
 impl Wire for Config {
     fn put(&self, out: &mut Vec<u8>) {
         (self.encoded_len() as u64).put(out);
+        let start = out.len();
         self.encode(out);
+        debug_assert!(out.len() - start == self.encoded_len(), "the prefix is the length");
     }
 
     fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
@@ -150,6 +152,7 @@ wire_struct!(Transacted { revision, results });
 /// Only leaders of groups send pages, and they are never behind.
 impl Wire for Page {
     fn put(&self, out: &mut Vec<u8>) {
+        debug_assert!(self.served.is_none(), "the encoding has no place for a region");
         self.keys.put(out);
         self.next.put(out);
     }

@@ -323,9 +323,11 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
 impl<T: Wire> Wire for Vec<T> {
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
+        let start = out.len();
         for item in self {
             item.put(out);
         }
+        debug_assert!(out.len() - start >= self.len(), "each item has at least one byte");
     }
 
     fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {

@@ -32,6 +32,8 @@ impl Slots {
     }
 
     pub(super) fn push(&mut self, partition: u32, node: u16) {
+        debug_assert!(self.of(partition).len() < self.width, "the partition has a free slot");
+        debug_assert!(!self.of(partition).contains(&node), "the owners are distinct");
         let length = &mut self.lengths[partition as usize];
         self.nodes[partition as usize * self.width + usize::from(*length)] = node;
         *length += 1;
@@ -161,7 +163,7 @@ impl Draft {
 
     /// The index of the owner to drop: the one furthest above its target, among those whose removal frees the most needed slots. `None` if all
     /// can stay.
-    fn most_dispensable(&self, owners: &[u16]) -> Option<usize> {
+    pub(super) fn most_dispensable(&self, owners: &[u16]) -> Option<usize> {
         let missing_slots = |owners: &[u16]| -> i64 {
             let slacks = self.domains.levels().map(|level| level.slack(owners, self.copies));
             slacks.iter().map(|slack| (-slack).max(0)).sum()

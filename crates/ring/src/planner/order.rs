@@ -12,10 +12,13 @@ pub(super) fn ordered_table(draft: &Draft) -> Vec<u16> {
     let mut rest = Vec::new();
     for partition in draft.owners.partitions() {
         let start = table.len();
+        let owners = draft.owners.of(partition);
+        debug_assert!(owners.len() == draft.copies, "each partition has all its copies");
+        debug_assert!(draft.most_dispensable(owners).is_none(), "the owners are spread out");
         let head = first.of[partition as usize];
         table.push(head);
         rest.clear();
-        rest.extend(draft.owners.of(partition).iter().copied().filter(|&node| node != head));
+        rest.extend(owners.iter().copied().filter(|&node| node != head));
         // A bucket with a smaller n uses only the first n owners. They should be in distinct domains too.
         while !rest.is_empty() {
             let named = &table[start..];
@@ -62,6 +65,10 @@ impl<'a> Firsts<'a> {
         }
         for node in 0..draft.loads.len() as u16 {
             while firsts.led[usize::from(node)].len() > firsts.share(node) && firsts.hand_on(node) {}
+            debug_assert!(
+                firsts.led[usize::from(node)].len() <= firsts.share(node),
+                "no node coordinates more than its share"
+            );
         }
         firsts
     }

@@ -111,7 +111,8 @@ impl Queue {
     fn took(&mut self, draft: &Draft, node: u16) {
         let lacks = draft.targets[usize::from(node)] - draft.loads[usize::from(node)];
         let taken = self.lacked[usize::from(node)] - lacks;
-        self.waiting.remove(&self.turn(node, taken - 1));
+        let has_waited = self.waiting.remove(&self.turn(node, taken - 1));
+        debug_assert!(has_waited, "a node takes one slot in each turn");
         if lacks > 0 {
             self.waiting.insert(self.turn(node, taken));
         }

@@ -34,6 +34,11 @@ pub(super) fn targets(capacities: &[u32], domains: &Domains, partitions: u32, co
     let mut targets = vec![0; capacities.len()];
     let total = partitions * copies as u32;
     divide(total, &zones.collect::<Vec<_>>(), partitions, &mut targets);
+    debug_assert!(targets.iter().sum::<u32>() == total, "each copy has an owner");
+    debug_assert!(
+        targets.iter().all(|target| *target <= partitions),
+        "no node needs two copies of a partition"
+    );
     targets
 }
 
@@ -105,6 +110,7 @@ fn largest_factor(total: u32, most: u32, sum: impl Fn(u64) -> u128) -> u64 {
             high = middle - 1
         }
     }
+    debug_assert!(sum(low) <= scaled(total), "the least shares fit into the total");
     low
 }
 

@@ -113,7 +113,10 @@ impl Ring {
             anywhere,
             ..self.next_parts().ok()?
         };
-        Ring::build(divided).ok()
+        let ring = Ring::build(divided).ok()?;
+
+        debug_assert!(ring.owners(parts as u32 - 1) == self.owners(0), "parts keep the owners");
+        Some(ring)
     }
 
     /// The next ring, in which these placements have other shapes. All others keep their owners.
