@@ -99,14 +99,23 @@ struct SeenPartition {
 }
 
 impl Session {
-    /// The partition under which the session remembers a key: the smallest one that it knows.
+    /// The partition under which to look for what the session has seen of a key: the smallest one that it knows.
     ///
     /// A node that has not heard of a halving yet still has the whole partition. But the halves may have given the same dot to different
     /// writes. So what the client saw in one half must not count in the other one, whichever node it asks.
     pub fn partition_of(&self, address: &Address) -> PartitionId {
-        let narrowed =
-            |partition: PartitionId, seen: &SeenPartition| partition.narrowed_like(seen.partition, address.position);
-        self.partitions.iter().fold(address.partition, narrowed)
+        narrowed(address, self.partitions.iter())
+    }
+
+    /// The partition under which a node adds what the session has seen of a key, if the node's ring is current.
+    ///
+    /// A node that may have missed a halving uses the [smallest part](PartitionId::smallest_part) instead. Such a part says nothing about
+    /// the ring, so it does not count here.
+    pub fn partition_to_add(&self, address: &Address) -> PartitionId {
+        narrowed(
+            address,
+            self.partitions.iter().filter(|seen| !seen.partition.is_smallest()),
+        )
     }
 
     /// How many splits a node must know to serve the session. With fewer, it would look for a key's writes in the wrong placement.
@@ -255,6 +264,13 @@ impl Session {
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, &CausalContext)> {
         self.partitions.iter().map(|seen| (seen.partition, &seen.dots))
     }
+}
+
+/// The part of a key's partition that is as small as the smallest of these.
+fn narrowed<'s>(address: &Address, known: impl Iterator<Item = &'s SeenPartition>) -> PartitionId {
+    known.fold(address.partition, |partition, seen| {
+        partition.narrowed_like(seen.partition, address.position)
+    })
 }
 
 /// A context in which each range `1..=end` is only `1..=1`, and these ends. See [`fill_in`].

@@ -301,6 +301,18 @@ impl PartitionId {
         Partitions { bits, ..self.among() }.at(self.placement, position)
     }
 
+    /// Whether it is so small that it can never be halved.
+    pub fn is_smallest(self) -> bool {
+        1 << self.bits == MAX_PARTITIONS
+    }
+
+    /// The [smallest](PartitionId::is_smallest) part of this partition that contains a position.
+    #[must_use]
+    pub fn smallest_part(self, position: Position) -> PartitionId {
+        let bits = MAX_PARTITIONS.ilog2() as u8;
+        self.narrowed_like(PartitionId { bits, ..self }, position)
+    }
+
     /// Whether this is one of `partitions`. A part or a whole of one of them is not.
     pub fn is_one_of(self, partitions: Partitions) -> bool {
         (self.bits, self.splits) == (partitions.bits, partitions.splits) && self.index < partitions.count()

@@ -279,8 +279,12 @@ fn what_was_seen_in_one_half_does_not_count_in_the_other() {
     };
     let beside = (1..).find(is_beside).unwrap();
     let mut session = Session::default();
-    session.add(session.partition_of(&address(0, whole)), &seen(&[1]), Spread::Majority);
-    session.add(session.partition_of(&first), &seen(&[2]), Spread::Majority);
+    session.add(
+        session.partition_to_add(&address(0, whole)),
+        &seen(&[1]),
+        Spread::Majority,
+    );
+    session.add(session.partition_to_add(&first), &seen(&[2]), Spread::Majority);
     for partitions in [whole, halves] {
         // A node that still has the whole partition must not mix the two either.
         let partition = session.partition_of(&address(beside, partitions));
@@ -293,6 +297,22 @@ fn what_was_seen_in_one_half_does_not_count_in_the_other() {
         let partition = session.partition_of(&address(0, partitions));
         assert_eq!(session.seen(&Layout::default(), partition), seen(&[1, 2]));
     }
+}
+
+#[test]
+fn what_a_node_with_an_old_ring_has_added_counts_only_near_its_key() {
+    let address = |key: &str| {
+        let (bucket, key) = (Bucket::parse("b").unwrap(), Key::parse(key.to_owned()).unwrap());
+        Address::new(bucket, key, Placement::anywhere(3), Partitions::new(1).unwrap())
+    };
+    let (key, other, mut session) = (address("k"), address("other"), Session::default());
+    session.add(key.partition.smallest_part(key.position), &seen(&[1]), Spread::Majority);
+    assert_eq!(session.partition_to_add(&other), other.partition);
+    session.add(other.partition, &seen(&[2]), Spread::Majority);
+
+    let session = Session::open(&KEY, &session.seal(&KEY)).unwrap();
+    let seen_of = |address| session.seen(&Layout::default(), session.partition_of(address));
+    assert_eq!((seen_of(&key), seen_of(&other)), (seen(&[1, 2]), seen(&[2])));
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Clients with sessions see what they have seen before, however many keys that are, and their tokens stay short.
 
-use annulus_coordinator::{Answer, Failure, Level, Operation, Options, Reply, Request};
+use annulus_coordinator::{Answer, Failure, Level, Mode, Operation, Options, Reply, Request};
 use annulus_ring::NodeId;
 
-use crate::testbed::{SECOND, World, id, on_key, put, values, within};
+use crate::recovery::{copy, put_back};
+use crate::restored::start_restored;
+use crate::ring_changes::change;
+use crate::testbed::{DECISIONS, SECOND, World, id, keys_beside, on_key, put, values, within};
 
 /// Headers of a response besides the session and the context have a few hundred bytes.
 const MAX_HEADERS_BYTES: usize = 3500;
@@ -155,6 +158,60 @@ fn a_session_that_forgot_does_not_go_back() {
     world.start(owners[0]);
     world.advance(5 * SECOND);
     assert_eq!(client.get(&mut world, owners[1], "k", one()).unwrap(), ["new"]);
+}
+
+/// The restored node still has the whole partition, but the owners store the write in one half. The other half never gets its dot.
+#[test]
+fn a_write_through_a_node_restored_from_before_a_halving_blocks_no_other_key() {
+    for (is_announced, mode) in [true, false]
+        .into_iter()
+        .flat_map(|flag| [(flag, Mode::Strict), (flag, Mode::Sloppy)])
+    {
+        let (mut world, restored) = (World::formed(3), id("n1"));
+        world.advance(2 * SECOND);
+        let backup = copy(&world, restored);
+        let halving = annulus_api::RingChange {
+            partitions: Some(128),
+            ..Default::default()
+        };
+        change(&mut world, &halving);
+        world.kill(restored);
+        put_back(&world, restored, backup);
+        world.watch.deaf.push((restored, DECISIONS));
+        if is_announced {
+            start_restored(&mut world, &[restored]);
+        } else {
+            world.start(restored);
+        }
+
+        // The session writes before the node has heard of the halving, and after.
+        let (mut client, mut written) = (Client::default(), 0);
+        let options = Options {
+            mode: Some(mode),
+            ..one()
+        };
+        for round in 0..10 {
+            if round == 5 {
+                world.watch.deaf.clear();
+            }
+            written += usize::from(
+                client
+                    .ask(&mut world, restored, put("b", "k", "v", None, options))
+                    .is_ok(),
+            );
+            world.advance(SECOND);
+        }
+        assert!(written > 5, "some writes must come before the node has heard");
+        assert_eq!(client.get(&mut world, id("n2"), "k", one()).unwrap(), ["v"]);
+        for (key, node) in keys_beside("k").take(12).zip(world.nodes().into_iter().cycle()) {
+            let found = client.get(&mut world, node, &key, Options::default());
+            assert_eq!(
+                found,
+                Ok(Vec::new()),
+                "{key}, {mode:?}, with --restored: {is_announced}"
+            );
+        }
+    }
 }
 
 /// While a node is away, the finished incarnations of the others stay open, and each of them adds to every context.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use annulus_causality::{CausalContext, Instant, Object, TokenError};
 use annulus_coordinator::{Answer, Failure, KeyRequest, Reply, Seen, Session, Spread};
 use annulus_mutants::{Mutant, planted};
-use annulus_ring::{Address, Layout, Ring};
+use annulus_ring::{Address, Layout, PartitionId, Ring};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
@@ -112,10 +112,21 @@ impl Requests {
         // The partition may have been divided meanwhile.
         address.relocate(layout_for(cluster, &session).unwrap_or(formed.topology.ring().layout()));
         if let Some(seen) = seen {
-            session.add(session.partition_of(&address), &seen, spread);
+            let partition = if cluster.is_epoch_confirmed() {
+                session.partition_to_add(&address)
+            } else {
+                // The partition may have been halved long ago. The other half would never get these dots.
+                address.partition.smallest_part(address.position)
+            };
+            session.add(partition, &seen, spread);
         }
         let limit = cluster.settings().session_bytes;
-        let spread_of = |partition, dots: &_| cx.store.spread_of(cluster, partition, dots);
+        let present = formed.topology.ring().partitions();
+        let spread_of = |part: PartitionId, dots: &_| {
+            let is_within = part.is_smallest() && part.splits() == present.splits();
+            let partition = if is_within { present.containing(part) } else { part };
+            cx.store.spread_of(cluster, partition, dots)
+        };
         let left_out = session.shorten(limit, spread_of);
         let token = session.seal(&formed.key);
         cx.outbox.counters.session_partitions_dropped += left_out as u64;
