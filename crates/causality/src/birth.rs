@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
+use crate::version::Version;
 
 /// A bucket of a cluster, as the place where versions are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,7 +18,7 @@ impl Origin {
     pub(crate) const WITHDRAWN: Origin = Origin(u64::MAX - 1);
 
     /// Whether this is `bucket`, or the origin of [copies](Birth::of_copy) of its versions.
-    pub(crate) fn stems_from(self, bucket: Origin) -> bool {
+    pub fn stems_from(self, bucket: Origin) -> bool {
         self.stem() == bucket.stem()
     }
 
@@ -42,13 +43,13 @@ const COPY_DISTANCE: u64 = 1 << 62;
 impl Birth {
     /// The birth of the copy that replaces a version which its origin has lost. The origin takes the copy for a foreign version, and every
     /// cluster makes the same one. So it counts once, however often it is made.
-    pub(crate) fn of_copy(self) -> Birth {
+    pub fn of_copy(self) -> Birth {
         let origin = Origin(self.origin.0.wrapping_add(COPY_DISTANCE));
         Birth { origin, ..self }
     }
 
     /// The inverse of [`Birth::of_copy`]. If this is no copy, no version has that birth.
-    pub(crate) fn of_original(self) -> Birth {
+    pub fn of_original(self) -> Birth {
         let origin = Origin(self.origin.0.wrapping_sub(COPY_DISTANCE));
         Birth { origin, ..self }
     }
@@ -64,6 +65,23 @@ impl Birth {
         let origin = Origin(reader.varint("origin")?);
         let dot = Dot::decode(reader)?;
         Ok(Self { origin, dot })
+    }
+}
+
+/// For some origins, a time by their own clocks, in milliseconds since the Unix epoch. It stands for the versions that were written before.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reach(pub Vec<(Origin, u64)>);
+
+impl Reach {
+    /// The time of an origin.
+    pub fn of(&self, origin: Origin) -> Option<u64> {
+        self.0.iter().find(|(of, _)| *of == origin).map(|(_, until)| *until)
+    }
+
+    /// Whether the version was written by the time of its origin.
+    pub fn includes(&self, birth: Birth, version: &Version) -> bool {
+        self.of(birth.origin)
+            .is_some_and(|until| version.modified.millis <= until)
     }
 }
 
@@ -84,12 +102,6 @@ impl Births {
 
     pub(crate) fn insert(&mut self, birth: Birth) {
         self.0.entry(birth.origin).or_default().insert(birth.dot);
-    }
-
-    /// Whether a closed span covers the birth, apart from the dots that were left out of it.
-    pub(crate) fn is_closed(&self, birth: Birth) -> bool {
-        let dots = self.0.get(&birth.origin);
-        dots.is_some_and(|dots| dots.max_counter(birth.dot.actor) == u64::MAX)
     }
 
     pub(crate) fn origins(&self) -> impl Iterator<Item = Origin> {
@@ -122,6 +134,7 @@ impl Births {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.0.len() as u64);
         for (origin, dots) in &self.0 {
+            debug_assert!(!dots.is_empty(), "the decoder refuses an origin without dots");
             put_varint(out, origin.0);
             dots.encode(out);
         }
@@ -185,10 +198,22 @@ impl Replaced {
         up_to.insert_range(dot.actor, 1..=dot.counter);
         self.abroad.add(origin, &up_to);
         self.births.insert(birth);
+        debug_assert!(self.is_abroad(birth), "the compact ranges cover the birth");
+    }
+
+    /// Whether the version is dead.
+    pub fn contains(&self, birth: Birth) -> bool {
+        self.births.contains(birth)
+    }
+
+    /// Whether a closed span covers the birth, apart from the dots that were left out of it.
+    pub fn is_closed(&self, birth: Birth) -> bool {
+        let dots = self.births.0.get(&birth.origin);
+        dots.is_some_and(|dots| dots.max_counter(birth.dot.actor) == u64::MAX)
     }
 
     /// Whether the version was replaced outside its origin.
-    pub(crate) fn is_abroad(&self, birth: Birth) -> bool {
+    pub fn is_abroad(&self, birth: Birth) -> bool {
         self.births.contains(birth) && self.abroad.contains(birth)
     }
 
@@ -199,8 +224,8 @@ impl Replaced {
         self.births.add(Origin::NOBODY, &times);
     }
 
-    /// The latest time of [`Replaced::delete_until`], or 0.
-    pub(crate) fn deleted_until(&self, origin: Origin) -> u64 {
+    /// The latest time until which a [delete](crate::Object::cover_lost) has covered the writes of `origin`, or 0.
+    pub fn deleted_until(&self, origin: Origin) -> u64 {
         let times = self.births.0.get(&Origin::NOBODY);
         times.map_or(0, |times| times.max_counter(time_actor(origin)))
     }
@@ -229,8 +254,8 @@ impl Replaced {
         self.births.contains(Birth { origin, dot })
     }
 
-    /// A withdrawn birth is stored as its dot, with the origin XORed into the node.
-    pub(crate) fn has_withdrawn(&self, Birth { origin, mut dot }: Birth) -> bool {
+    /// Whether this birth was withdrawn. It is stored as its dot, with the origin XORed into the node.
+    pub fn has_withdrawn(&self, Birth { origin, mut dot }: Birth) -> bool {
         dot.actor.node ^= origin.0;
         self.is_withdrawn(dot)
     }
@@ -246,7 +271,8 @@ impl Replaced {
         }
     }
 
-    pub(crate) fn is_announced(&self, birth: Birth) -> bool {
+    /// Whether the sender of an export has revived this birth.
+    pub fn is_announced(&self, birth: Birth) -> bool {
         let origin = Origin::NOBODY;
         self.abroad.contains(Birth { origin, ..birth })
     }

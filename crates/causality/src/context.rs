@@ -143,6 +143,10 @@ impl CausalContext {
             }
             touch
         });
+        debug_assert!(
+            self.runs.is_sorted_by(|run, next| run.is_apart_before(next)),
+            "a union is canonical"
+        );
     }
 
     /// The dots in `self` that are not in `other`. This is exact for closed actors too.
@@ -153,6 +157,7 @@ impl CausalContext {
             for hole in holes {
                 if hole.start > start {
                     let end = hole.start - 1;
+                    debug_assert!(end as u64 > 0, "no run ends at counter 0");
                     rest.runs.push(Run { start, end, ..*run });
                 }
                 if hole.end >= run.end {
@@ -356,6 +361,10 @@ impl CausalContext {
 
     /// Adds a run that starts after all existing ones.
     fn append(&mut self, run: Run) {
+        debug_assert!(
+            self.runs.last().is_none_or(|last| last.is_before(&run)),
+            "the encoding cannot go backwards"
+        );
         match self.runs.last_mut() {
             Some(last) if !last.is_apart_before(&run) => last.end = run.end,
             _ => self.runs.push(run),
@@ -379,6 +388,12 @@ impl CausalContext {
         self.runs[first] = self.runs[first].joined(&run).joined(&self.runs[after - 1]);
         if after > first + 1 {
             self.runs.drain(first + 1..after);
+            debug_assert!(
+                self.runs
+                    .get(first + 1)
+                    .is_none_or(|next| self.runs[first].is_apart_before(next)),
+                "runs that touch are joined"
+            );
         }
         true
     }

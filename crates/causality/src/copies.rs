@@ -16,7 +16,6 @@ use annulus_sorting::{Gather as _, Order as _};
 
 use crate::birth::{Birth, Origin};
 use crate::counter::Held;
-use crate::difference::Difference;
 use crate::dot::{Actor, Dot};
 use crate::linked::Export;
 use crate::object::Object;
@@ -50,13 +49,17 @@ impl Provenance {
 }
 
 impl Version {
-    /// Copies have this, and so has each counter of a strong bucket that began with a reset.
+    /// Whether a total is a copy, or a counter of a strong bucket that began with a reset.
+    pub fn has_provenance(&self) -> bool {
+        self.provenance_meta().is_some()
+    }
+
     pub(crate) fn provenance_meta(&self) -> Option<&(String, String)> {
         self.meta.last().filter(|(name, _)| name == TAKEN_FROM)
     }
 
     /// Whether a total began as the copy of a counter.
-    pub(crate) fn began_as_copy(&self) -> bool {
+    pub fn began_as_copy(&self) -> bool {
         self.provenance_meta().is_some_and(|(_, text)| !text.is_empty())
     }
 
@@ -73,12 +76,12 @@ impl Version {
 
 impl Held<'_> {
     /// Whether it began as a copy, and the copied amount was not deleted.
-    pub(crate) fn is_copy(&self) -> bool {
+    pub fn is_copy(&self) -> bool {
         self.total.includes_reset && self.version.began_as_copy()
     }
 
     /// Where it was written, if it is stored in the bucket `own`.
-    pub(crate) fn bucket(&self, own: Origin) -> Origin {
+    pub fn bucket(&self, own: Origin) -> Origin {
         self.total.origin.or(self.version.sharers().next()).unwrap_or(own)
     }
 
@@ -90,12 +93,12 @@ impl Held<'_> {
     }
 
     /// Whether this reset was made in `bucket`, or in one that follows it.
-    pub(crate) fn follows(&self, bucket: Origin) -> bool {
+    pub fn follows(&self, bucket: Origin) -> bool {
         self.version.sharers().any(|sharer| bucket.stems_from(sharer))
     }
 
     /// Whether these are resets of linked buckets. The later one supersedes the other, if they are about the same part.
-    pub(crate) fn competes_with(&self, other: &Held<'_>, own: Origin) -> bool {
+    pub fn competes_with(&self, other: &Held<'_>, own: Origin) -> bool {
         let (here, there) = (self.bucket(own), other.bucket(own));
         let are_linked = self.follows(there) || other.follows(here);
         self.total.is_reset() && other.total.is_reset() && are_linked && !here.stems_from(there)
@@ -130,7 +133,7 @@ impl Judged<'_> {
     }
 
     /// Why the sum of two totals may be wrong. The caller decides whether trust allows it. `deleted` are the totals that deductions name.
-    fn conflict(&self, other: &Judged<'_>, deleted: &[Total]) -> Option<Difference> {
+    fn conflict(&self, other: &Judged<'_>, deleted: &[Total]) -> Option<Clash> {
         let either = |holds: &dyn Fn(&Judged<'_>, &Judged<'_>) -> bool| holds(self, other) || holds(other, self);
         let is_same_bucket =
             self.held.total.origin == other.held.total.origin || self.bucket().stems_from(other.bucket());
@@ -139,10 +142,10 @@ impl Judged<'_> {
         } else if either(&|one, other| one.competes_with_strong(other))
             || format_6::overlap(&self.held, &other.held, deleted)
         {
-            Some(Difference::Uncountable)
+            Some(Clash::Overlap)
         } else {
             let is_cleared = either(&|one, other| one.clearance.contains(other.name.as_str()));
-            (either(&|one, _| one.held.is_copy()) && !is_cleared).then_some(Difference::Copied)
+            (either(&|one, _| one.held.is_copy()) && !is_cleared).then_some(Clash::UnclearedCopy)
         }
     }
 
@@ -156,44 +159,90 @@ impl Judged<'_> {
         let is_trusted = self.clearance.contains(ANY) || other.clearance.contains(ANY);
         // A link asks all owners for such counts before it stores a copy.
         let is_counted_here = self.held.total.origin.is_none() && !self.held.is_copy();
-        why == Difference::Uncountable
-            || ((needs_clearance(self) || needs_clearance(other)) && !is_trusted && !is_counted_here)
+        why == Clash::Overlap || ((needs_clearance(self) || needs_clearance(other)) && !is_trusted && !is_counted_here)
     }
+}
+
+/// Why the sum of two totals may be wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clash {
+    /// They include the same increments, or are resets that cannot both count.
+    Overlap,
+    /// One is a copy, and neither is cleared for the other.
+    UnclearedCopy,
 }
 
 /// Two totals whose sum may be wrong.
-pub(crate) struct Conflict<'a> {
-    pub(crate) totals: [Held<'a>; 2],
-    pub(crate) why: Difference,
+#[derive(Debug)]
+pub struct Conflict<'a> {
+    /// The two.
+    pub totals: [Held<'a>; 2],
+    /// What is wrong with them.
+    pub why: Clash,
     /// Whether readers leave out one of the two.
-    pub(crate) is_hidden: bool,
+    pub is_hidden: bool,
+}
+
+/// Of two totals in conflict, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused
+/// the other one.
+pub(crate) fn without_conflicts<'a>(key: &'a Object, mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
+    let was_set = |held: &Held<'_>| held.total.includes_reset && held.version.has_provenance();
+    let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
+    if has_one_origin || !totals.iter().any(was_set) {
+        return totals;
+    }
+    totals.order_by_key(|held| Reverse((held.total.origin.is_none(), was_set(held), held.version.rank(held.dot))));
+    let mut kept: Vec<Judged<'_>> = Vec::new();
+    // A key does not know its own bucket.
+    for next in judged(key, totals, Origin::NOBODY) {
+        if !kept.iter().any(|kept| kept.hides(&next, deleted)) {
+            kept.push(next);
+        }
+    }
+    debug_assert!(!kept.is_empty(), "of totals in conflict, one counts");
+    kept.into_iter().map(|total| total.held).collect()
+}
+
+fn judged<'a>(key: &'a Object, totals: Vec<Held<'a>>, own: Origin) -> Vec<Judged<'a>> {
+    // One birth may be stored under several dots, each with its own clearance.
+    let mut clearances = BTreeMap::<Birth, BTreeSet<&str>>::new();
+    for (_, version) in key.versions() {
+        if let Some(birth) = version.birth() {
+            clearances.entry(birth).or_default().extend(version.clearance());
+        }
+    }
+    let judged = totals.into_iter().map(|held| Judged {
+        held,
+        own,
+        name: held.name(own),
+        clearance: (held.version.birth().and_then(|birth| clearances.remove(&birth))).unwrap_or_default(),
+    });
+    judged.collect()
 }
 
 impl Object {
-    /// Of two totals in conflict, keeps one: that of this bucket, or else the latest copy. Readers then see what they would if a link had refused
-    /// the other one.
-    pub(crate) fn without_conflicts<'a>(&'a self, mut totals: Vec<Held<'a>>, deleted: &[Total]) -> Vec<Held<'a>> {
-        let was_set = |held: &Held<'_>| held.total.includes_reset && held.version.provenance_meta().is_some();
-        let has_one_origin = totals.iter().all(|held| held.total.origin == totals[0].total.origin);
-        if has_one_origin || !totals.iter().any(was_set) {
-            return totals;
-        }
-        totals.order_by_key(|held| Reverse((held.total.origin.is_none(), was_set(held), held.version.rank(held.dot))));
-        let mut kept: Vec<Judged<'_>> = Vec::new();
-        // A key does not know its own bucket.
-        for next in self.judged(totals, Origin::NOBODY) {
-            if !kept.iter().any(|kept| kept.hides(&next, deleted)) {
-                kept.push(next);
-            }
-        }
-        kept.into_iter().map(|total| total.held).collect()
+    /// Whether the export of a counter has a copy that is not here, not even in an earlier state.
+    pub fn lacks_copy(&self, export: &Export, own: Origin) -> bool {
+        let copies = export.versions.iter().filter(|(_, version)| version.began_as_copy());
+        let mut copies =
+            copies.filter_map(|(birth, version)| Some(Total::of(birth.dot, version)?.in_bucket(birth.origin)));
+        copies.any(|copy| !self.totals().any(|held| copy.includes(&held.total.in_bucket(own))))
+    }
+
+    /// Whether the export has versions of an origin that has none here.
+    pub fn lacks_origin(&self, export: &Export, own: Origin) -> bool {
+        let mut origins = export.versions.iter().map(|(birth, _)| birth.origin);
+        origins.any(|origin| self.born(own).all(|(_, held, _)| held.origin != origin))
     }
 
     /// The conflicts that a merge would leave, except between totals that count now and would go on counting. `self` is the key before the merge.
-    pub(crate) fn conflicts_after<'a>(&self, merged: &'a Object, own: Origin, wall_ms: u64) -> Vec<Conflict<'a>> {
+    pub fn conflicts_after<'a>(&self, merged: &'a Object, own: Origin, wall_ms: u64) -> Vec<Conflict<'a>> {
         let names = |key: &Object| -> BTreeSet<_> { key.counted(wall_ms).iter().map(|held| held.name(own)).gather() };
         let (before, after) = (names(self), names(merged));
-        let (mut totals, deleted) = (merged.judged(merged.live_totals(wall_ms), own), merged.deleted_totals());
+        let (mut totals, deleted) = (
+            judged(merged, merged.live_totals(wall_ms), own),
+            merged.deleted_totals(),
+        );
         // A new copy may include this bucket's own counts. Another cluster's trust must not clear it for them.
         let counted_here = totals.iter().filter(|total| total.held.total.origin.is_none());
         let counted_here: BTreeSet<String> = counted_here.map(|total| total.name.clone()).gather();
@@ -212,23 +261,6 @@ impl Object {
             Some(Conflict { totals, why, is_hidden })
         });
         conflicts.collect()
-    }
-
-    fn judged<'a>(&'a self, totals: Vec<Held<'a>>, own: Origin) -> Vec<Judged<'a>> {
-        // One birth may be stored under several dots, each with its own clearance.
-        let mut clearances = BTreeMap::<Birth, BTreeSet<&str>>::new();
-        for (_, version) in self.versions() {
-            if let Some(birth) = version.birth() {
-                clearances.entry(birth).or_default().extend(version.clearance());
-            }
-        }
-        let judged = totals.into_iter().map(|held| Judged {
-            held,
-            own,
-            name: held.name(own),
-            clearance: (held.version.birth().and_then(|birth| clearances.remove(&birth))).unwrap_or_default(),
-        });
-        judged.collect()
     }
 
     /// Clears the totals that count together in the bucket `own` for each other, and for nothing else.
@@ -255,7 +287,7 @@ impl Object {
 
 impl Export {
     /// Completes the clearances of its totals, before the bucket `own` stores them.
-    pub(crate) fn clear_for_import(&mut self, own: Origin, trusts_imports: bool) {
+    pub fn clear_for_import(&mut self, own: Origin, trusts_imports: bool) {
         for (birth, version) in &mut self.versions {
             // A repair brings back what this bucket has counted itself.
             let is_counted_here = birth.origin.stems_from(own) && !version.began_as_copy();

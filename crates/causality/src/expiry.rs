@@ -74,7 +74,7 @@ impl Object {
     }
 
     /// The dots of the versions that make no difference to readers at this time.
-    pub(crate) fn ineffective(&self, wall_ms: u64, policy: ConflictPolicy) -> CausalContext {
+    pub fn ineffective(&self, wall_ms: u64, policy: ConflictPolicy) -> CausalContext {
         let mut dots = self.expired(wall_ms, policy);
         dots.extend(self.unapplied_deductions().map(|(dot, _)| dot));
         if policy == ConflictPolicy::Counter {

@@ -20,11 +20,9 @@ mod codec;
 mod context;
 mod copies;
 mod counter;
-mod difference;
 mod dot;
 mod expiry;
 mod linked;
-mod lost;
 mod object;
 mod replacement;
 mod run;
@@ -37,12 +35,11 @@ mod version;
 mod void;
 
 pub use abridged::Abridged;
-pub use birth::{Birth, Origin, Replaced};
+pub use birth::{Birth, Origin, Reach, Replaced};
 pub use codec::{DecodeError, DecodeErrorKind, Reader, put_bytes, put_u8, put_varint};
 pub use context::CausalContext;
-pub use copies::Provenance;
-pub use counter::{Count, Lifetime, Standing};
-pub use difference::{Caution, Demand, Difference, Doubt, Keep, Reach, Receiver};
+pub use copies::{Clash, Conflict, Provenance};
+pub use counter::{Count, Held, Lifetime, Standing};
 pub use dot::{Actor, Dot};
 pub use expiry::Era;
 pub use linked::{Admitted, Export, Merge, MergeEffect};
@@ -51,6 +48,7 @@ pub use replacement::{Contents, Replacement};
 pub use run::Span;
 pub use time::{HybridClock, Instant, MAX_CLOCK_STEP, MAX_SKEW, SkewError, Timestamp};
 pub use token::{MAX_TOKEN_BYTES, TokenError, TokenKey, sealed_bytes};
+pub use total::Total;
 pub use typed::{
     Change, ChangeError, Contribution, Coordinator, Element, Field, MAX_COLLECTION_BYTES, MAX_ELEMENT_BYTES,
     MAX_ENTRIES, MAX_FIELD_BYTES,

@@ -10,7 +10,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_sorting::{Gather as _, Order as _};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::birth::{Birth, Births, Origin, Replaced};
+use crate::birth::{Birth, Births, Origin, Reach, Replaced};
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::context::CausalContext;
 use crate::dot::{Actor, Dot};
@@ -27,18 +27,19 @@ pub struct Export {
     pub(crate) replaced: Replaced,
 }
 
-/// An export that may be merged, with what an operator has decided about its differences. See [`Object::admit`].
+/// An export that may be merged, with what its link has decided about the differences.
 #[derive(Clone, Debug, Default)]
 pub struct Admitted {
-    pub(crate) export: Export,
+    /// What the source has sent, and what a repair adds to that.
+    pub export: Export,
     /// The dots of versions here that must go.
-    pub(crate) dropped: CausalContext,
+    pub dropped: CausalContext,
     /// The versions of the export that must be added, although they are dead here or were born here.
-    pub(crate) revived: BTreeSet<Birth>,
+    pub revived: BTreeSet<Birth>,
     /// The versions of the export that a client has [deleted here while they were lost](Object::cover_lost).
-    pub(crate) deleted: BTreeSet<Birth>,
-    /// The totals of the export that are here, and must be stored again with a wider [clearance](crate::copies).
-    pub(crate) recleared: BTreeSet<Birth>,
+    pub deleted: BTreeSet<Birth>,
+    /// The totals of the export that are here, and must be stored again with a wider clearance.
+    pub recleared: BTreeSet<Birth>,
 }
 
 impl From<Export> for Admitted {
@@ -96,6 +97,10 @@ impl Object {
         }
         replaced.announce_revived(&revived);
         replaced.take(Origin::WITHDRAWN);
+        debug_assert!(
+            replaced.births.origins().all(|origin| origin != Origin::NOBODY),
+            "marks of local dots stay in their cluster"
+        );
         let born = |(dot, mut version): (Dot, Version)| {
             let birth = version.birth.take().map_or(Birth { origin: own, dot }, |birth| *birth);
             version.translate_deduction(|origin| origin.or(Some(own)));
@@ -128,7 +133,7 @@ impl Object {
             deleted,
             recleared,
         } = export.into();
-        let removals = self.removals(own, &export).covering(&dropped);
+        let removals = export.removals(self, own).covering(&dropped);
         let mut object = self.clone().join(removals);
         let staying = object.versions.len();
         let held: BTreeSet<Birth> = object
@@ -148,10 +153,12 @@ impl Object {
             if is_new && !is_revived && deleted.contains(&birth) {
                 object.replaced.get_or_insert_default().pass_on(birth);
             } else if is_new || is_revived || is_recleared {
+                debug_assert!(version.birth.is_none(), "an export names each birth only once");
                 version.birth = Some(Box::new(birth));
                 // A stored deduction may name no origin.
                 version.translate_deduction(|origin| origin.or(Some(birth.origin)).filter(|origin| *origin != own));
                 let dot = next_dot();
+                debug_assert!(!dots.contains(dot), "each added version has a dot of its own");
                 dots.insert(dot);
                 object.versions.push((dot, version));
                 if is_revived {
@@ -172,30 +179,8 @@ impl Object {
         Merge { object, dots, effect }
     }
 
-    /// The delta that removes what is dead in an export.
-    ///
-    /// A version that was born here goes only if it was replaced abroad. Whatever else the export says about it is an echo of this cluster's
-    /// clock. If that differs from the key here, this cluster has lost the write that replaced the version, and nothing would be left.
-    fn removals(&self, own: Origin, export: &Export) -> Object {
-        let mut replaced = export.replaced.clone();
-        replaced.take(Origin::NOBODY);
-        let mut dots = replaced.take(own);
-        for (dot, birth, version) in self.born(own) {
-            if export.has_copy_of(birth) || (self.is_revived(dot) && export.has_dead(own, birth)) {
-                dots.insert(dot);
-                version
-                    .birth()
-                    .into_iter()
-                    .for_each(|birth| replaced.births.insert(birth));
-            }
-        }
-        let mut delta = Object::new(Vec::new(), dots);
-        delta.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
-        delta
-    }
-
     /// The live versions with their dots and births, if the key is in the bucket `own`.
-    pub(crate) fn born(&self, own: Origin) -> impl Iterator<Item = (Dot, Birth, &Version)> {
+    pub fn born(&self, own: Origin) -> impl Iterator<Item = (Dot, Birth, &Version)> {
         let versions = self.versions.iter();
         versions.map(move |&(dot, ref version)| (dot, version.birth().unwrap_or(Birth { origin: own, dot }), version))
     }
@@ -218,7 +203,7 @@ impl Object {
             hash.update(words.map(u64::to_be_bytes).as_flattened());
         }
         // Another cluster may have the same totals and a clearance for them, so a check must merge the key.
-        if policy == ConflictPolicy::Counter && self.hidden_totals(wall_ms) > 0 {
+        if policy == ConflictPolicy::Counter && self.live_totals(wall_ms).len() > self.counted(wall_ms).len() {
             hash.update(&own.0.to_be_bytes());
         }
         (!births.is_empty()).then(|| hash.digest())
@@ -238,7 +223,7 @@ impl Object {
     }
 
     /// The key after a [merge](Object::merge), only to be looked at.
-    pub(crate) fn if_merged(&self, own: Origin, admitted: &Admitted) -> Object {
+    pub fn if_merged(&self, own: Origin, admitted: &Admitted) -> Object {
         // Real dots that are never written would leave holes in the clock.
         let mut counter = 0;
         let any_dot = || {
@@ -265,6 +250,14 @@ impl Object {
         origins.peek().is_some() && (origins.all(|other| other == origin) || planted(Mutant::NewsTakenForEcho))
     }
 
+    /// Makes a delete of the whole key also cover versions that the bucket has `had`, and may have lost.
+    pub fn cover_lost(&mut self, had: &Reach) {
+        let times = had.0.iter().filter(|_| !planted(Mutant::DeleteMissesLostValue));
+        for &(origin, until_ms) in times.filter(|(_, until_ms)| *until_ms > 0) {
+            self.replaced.get_or_insert_default().delete_until(origin, until_ms);
+        }
+    }
+
     /// What the key remembers of other clusters. `None` if nothing.
     pub fn replaced(&self) -> Option<&Replaced> {
         self.replaced.as_deref()
@@ -275,11 +268,13 @@ impl Object {
         Object { replaced: None, ..self }
     }
 
-    pub(crate) fn has_replaced(&self, birth: Birth) -> bool {
+    /// Whether this version of another cluster is dead here.
+    pub fn has_replaced(&self, birth: Birth) -> bool {
         self.replaced().is_some_and(|replaced| replaced.births.contains(birth))
     }
 
-    pub(crate) fn is_revived(&self, dot: Dot) -> bool {
+    /// Whether a repair has added the version with this dot, although its birth was dead.
+    pub fn is_revived(&self, dot: Dot) -> bool {
         self.replaced().is_some_and(|replaced| replaced.is_revived(dot))
     }
 
@@ -323,6 +318,30 @@ impl Export {
         &self.echoed
     }
 
+    /// The versions that are dead.
+    pub fn replaced(&self) -> &Replaced {
+        &self.replaced
+    }
+
+    /// Adds a dead birth. Its origin keeps the version, if it has it.
+    pub fn add_dead(&mut self, birth: Birth) {
+        self.replaced.births.insert(birth);
+    }
+
+    /// Adds a birth that is dead for its origin too.
+    pub fn pass_on(&mut self, birth: Birth) {
+        self.replaced.pass_on(birth);
+    }
+
+    /// Replaces a version that its origin has lost by a [copy](Birth::of_copy).
+    pub fn replace_by_copy(&mut self, birth: Birth, version: &Version) {
+        let mut copy = version.clone();
+        copy.birth = None;
+        self.versions.push((birth.of_copy(), copy));
+        sort_by_birth(&mut self.versions);
+        self.pass_on(birth);
+    }
+
     /// Only what it says about versions that are gone.
     #[must_use]
     pub fn without_values(self) -> Export {
@@ -343,8 +362,30 @@ impl Export {
         self
     }
 
+    /// The delta that removes what is dead in this export.
+    ///
+    /// A version that was born here goes only if it was replaced abroad. Whatever else the export says about it is an echo of this cluster's
+    /// clock. If that differs from the key here, this cluster has lost the write that replaced the version, and nothing would be left.
+    fn removals(&self, key: &Object, own: Origin) -> Object {
+        let mut replaced = self.replaced.clone();
+        replaced.take(Origin::NOBODY);
+        let mut dots = replaced.take(own);
+        for (dot, birth, version) in key.born(own) {
+            if self.has_copy_of(birth) || (key.is_revived(dot) && self.has_dead(own, birth)) {
+                dots.insert(dot);
+                version
+                    .birth()
+                    .into_iter()
+                    .for_each(|birth| replaced.births.insert(birth));
+            }
+        }
+        let mut delta = Object::new(Vec::new(), dots);
+        delta.replaced = (!replaced.is_empty()).then(|| Box::new(replaced));
+        delta
+    }
+
     /// An object with the live versions. Their dots are their places in the export.
-    pub(crate) fn as_object(&self) -> Object {
+    pub fn as_object(&self) -> Object {
         let stored = |(number, (birth, version)): (u64, &(Birth, Version))| {
             let mut version = version.clone();
             version.birth = Some(Box::new(*birth));
@@ -354,19 +395,20 @@ impl Export {
     }
 
     /// The live versions that readers depend on.
-    pub(crate) fn effective(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<(Birth, &Version)> {
+    pub fn effective(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<(Birth, &Version)> {
         let ineffective = self.as_object().ineffective(wall_ms, policy);
         let places = (1..).map(place).zip(&self.versions);
         let effective = places.filter(|(dot, _)| !ineffective.contains(*dot));
         effective.map(|(_, (birth, version))| (*birth, version)).collect()
     }
 
-    pub(crate) fn has_live(&self, receiver: Origin, birth: Birth) -> bool {
+    /// Whether the version is live, with its value or as an echo.
+    pub fn has_live(&self, receiver: Origin, birth: Birth) -> bool {
         self.has_value(birth) || (birth.origin == receiver && self.echoed.contains(birth.dot))
     }
 
     /// Whether a merge would remove this version at the receiver.
-    pub(crate) fn has_dead(&self, receiver: Origin, birth: Birth) -> bool {
+    pub fn has_dead(&self, receiver: Origin, birth: Birth) -> bool {
         if birth.origin == receiver {
             self.replaced.is_abroad(birth)
         } else {
@@ -375,7 +417,7 @@ impl Export {
     }
 
     /// Whether a repair has replaced this version by a [copy](Birth::of_copy).
-    pub(crate) fn has_copy_of(&self, birth: Birth) -> bool {
+    pub fn has_copy_of(&self, birth: Birth) -> bool {
         self.has_value(birth.of_copy()) || self.replaced.births.contains(birth.of_copy())
     }
 
@@ -385,6 +427,10 @@ impl Export {
 
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert!(
+            self.versions.is_sorted_by(|one, next| one.0 < next.0),
+            "the decoder needs ascending births"
+        );
         put_varint(out, self.versions.len() as u64);
         for (birth, version) in &self.versions {
             birth.encode(out);

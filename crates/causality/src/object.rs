@@ -225,6 +225,10 @@ impl Object {
             );
         }
         theirs.for_each(|their| keep_if(!i_know(their.0), their));
+        debug_assert!(
+            versions.is_sorted_by(|one, next| one.0 < next.0),
+            "a join has each dot once, in order"
+        );
         if planted(Mutant::JoinDropsSibling) {
             versions.truncate(1);
         }

@@ -6,11 +6,9 @@ use annulus_sorting::Gather as _;
 use bytes::Bytes;
 
 use crate::copies::Provenance;
-use crate::object::{ConflictPolicy, Object};
-use crate::time::Timestamp;
+use crate::object::ConflictPolicy;
 use crate::typed::{
-    ChangeError, Contribution, Coordinator, Element, Field, MAX_COLLECTION_BYTES, MAX_ENTRIES, field_of,
-    version_of_field,
+    ChangeError, Contribution, Element, Field, MAX_COLLECTION_BYTES, MAX_ENTRIES, Writer, field_of, version_of_field,
 };
 use crate::version::Version;
 
@@ -76,29 +74,24 @@ impl Contents {
     }
 }
 
-impl Object {
+impl Writer<'_> {
     /// Elements and fields that are as they should be keep their versions.
-    pub(crate) fn replace(
-        &self,
-        contents: &Contents,
-        coordinator: Coordinator<'_>,
-    ) -> Result<Contribution, ChangeError> {
+    pub(crate) fn replace(&self, contents: &Contents) -> Result<Contribution, ChangeError> {
         contents.check_limits()?;
         match contents {
-            Contents::Counter(parts, provenance) => {
-                self.reset_parts(&parts.iter().copied().gather(), *provenance, coordinator)
-            }
-            Contents::Set(elements) => Ok(self.replace_elements(elements, coordinator.modified)),
-            Contents::Map(fields) => Ok(self.replace_fields(fields, coordinator.modified)),
+            Contents::Counter(parts, provenance) => self.reset_parts(&parts.iter().copied().gather(), *provenance),
+            Contents::Set(elements) => Ok(self.replace_elements(elements)),
+            Contents::Map(fields) => Ok(self.replace_fields(fields)),
         }
     }
 
-    fn replace_elements(&self, elements: &[Element], modified: Timestamp) -> Contribution {
+    fn replace_elements(&self, elements: &[Element]) -> Contribution {
+        let modified = self.coordinator.modified;
         let wanted: BTreeSet<&Bytes> = elements.iter().map(Element::as_bytes).gather();
-        let present = self.contributions(modified.millis, ConflictPolicy::Set);
+        let present = self.key.contributions(modified.millis, ConflictPolicy::Set);
         let present: BTreeSet<&Bytes> = present.into_iter().map(|version| &version.value).gather();
         let added = wanted.difference(&present);
-        let removed = self.versions().iter();
+        let removed = self.key.versions().iter();
         Contribution {
             versions: added
                 .map(|&element| Version::new(element.clone(), None, Vec::new(), modified, None))
@@ -107,10 +100,11 @@ impl Object {
         }
     }
 
-    fn replace_fields(&self, fields: &[(Field, Bytes)], modified: Timestamp) -> Contribution {
+    fn replace_fields(&self, fields: &[(Field, Bytes)]) -> Contribution {
+        let modified = self.coordinator.modified;
         let mut missing: BTreeMap<&str, &Bytes> = fields.iter().map(|(field, value)| (field.as_str(), value)).gather();
         let mut right = BTreeSet::new();
-        for version in self.contributions(modified.millis, ConflictPolicy::Map) {
+        for version in self.key.contributions(modified.millis, ConflictPolicy::Map) {
             if let Some(field) = field_of(version).filter(|field| missing.get(field) == Some(&&version.value)) {
                 missing.remove(field);
                 right.insert(field);
@@ -122,7 +116,7 @@ impl Object {
                 .into_iter()
                 .map(|(field, value)| version_of_field(field, value.clone(), None, modified))
                 .collect(),
-            ..Contribution::replacing(self.versions().iter().filter(|(_, version)| is_wrong(version)))
+            ..Contribution::replacing(self.key.versions().iter().filter(|(_, version)| is_wrong(version)))
         }
     }
 }

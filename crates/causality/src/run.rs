@@ -53,6 +53,7 @@ const fn position(incarnation: u64, counter: u64) -> u128 {
 impl Run {
     /// The counters `first..=last` of an actor, where `1 <= first <= last`.
     pub(crate) const fn of(actor: Actor, first: u64, last: u64) -> Self {
+        debug_assert!(1 <= first && first <= last, "a run has a dot, and 0 is none");
         Self {
             node: actor.node,
             start: position(actor.incarnation, if first == 1 { 0 } else { first }),
@@ -88,6 +89,7 @@ impl Run {
     }
 
     pub(crate) fn joined(&self, other: &Self) -> Self {
+        debug_assert!(self.node == other.node, "a run belongs to one node");
         Self {
             node: self.node,
             start: self.start.min(other.start),
@@ -133,6 +135,7 @@ impl Run {
             _ => first,
         };
         let end = position(last_of_piece, u64::MAX);
+        debug_assert!(self.start <= end && end < self.end, "both pieces have dots");
         let rest = Self { start: end + 1, ..self };
         (Self { end, ..self }, Some(rest))
     }

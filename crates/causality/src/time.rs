@@ -175,6 +175,7 @@ impl HybridClock {
             Some(last) if last >= wall && !last.is_too_far(wall_millis) => last.successor(),
             _ => wall,
         };
+        debug_assert!(stamp >= wall, "a timestamp is never behind the wall clock");
         self.last = Some(stamp);
         stamp
     }

@@ -50,22 +50,25 @@ pub(crate) struct Scope {
 
 /// The sum of the increments that one node has made from `first` to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Total {
+pub struct Total {
     /// `None` if the node belongs to this cluster.
-    pub(crate) origin: Option<Origin>,
-    pub(crate) first: Dot,
-    pub(crate) last: Dot,
+    pub origin: Option<Origin>,
+    /// Its first increment.
+    pub first: Dot,
+    /// Its last one.
+    pub last: Dot,
     pub(crate) author: Author,
-    pub(crate) amount: i128,
+    /// The sum.
+    pub amount: i128,
     /// Whether the amount includes one that a reset has set. In a strong bucket, increments are added to it.
-    pub(crate) includes_reset: bool,
+    pub includes_reset: bool,
     /// When it expires, in milliseconds since the Unix epoch.
-    pub(crate) end: Option<u64>,
+    pub end: Option<u64>,
 }
 
 impl Total {
     /// The total that a version is, if it is stored under this dot.
-    pub(crate) fn of(dot: Dot, version: &Version) -> Option<Total> {
+    pub fn of(dot: Dot, version: &Version) -> Option<Total> {
         let (tag, amount) = version.value.split_first()?;
         let amount = decode_amount(amount)?;
         let birth = version.birth();
@@ -87,17 +90,23 @@ impl Total {
             last,
             author,
             amount,
-            includes_reset: matches!(author, Author::Reset(_)) || version.provenance_meta().is_some(),
+            includes_reset: matches!(author, Author::Reset(_)) || version.has_provenance(),
             end: version.expires,
         })
     }
 
-    pub(crate) fn is_reset(&self) -> bool {
+    /// Whether a reset has written it, so that nobody adds to it.
+    pub fn is_reset(&self) -> bool {
         matches!(self.author, Author::Reset(_))
     }
 
+    /// Whether it is the reset of a bucket that had a link.
+    pub fn is_linked_reset(&self) -> bool {
+        matches!(self.author, Author::Reset(scope) if scope.is_linked)
+    }
+
     /// The total with its origin named, if it is stored in the bucket `own`.
-    pub(crate) fn in_bucket(mut self, own: Origin) -> Total {
+    pub fn in_bucket(mut self, own: Origin) -> Total {
         self.origin.get_or_insert(own);
         self
     }
@@ -106,7 +115,7 @@ impl Total {
     ///
     /// A node may have several totals at a time: one for the counter's window and one for ever, and the same as a fallback. An owner also takes
     /// over those of its earlier incarnations. A total may move to an earlier window, but never to a later one.
-    pub(crate) fn includes(&self, other: &Total) -> bool {
+    pub fn includes(&self, other: &Total) -> bool {
         let is_within = self.first <= other.first && other.last <= self.last;
         let is_inherited = self.author == Author::Owner && self.last.actor != other.last.actor;
         self.origin == other.origin
@@ -123,6 +132,7 @@ impl Total {
 
     /// The version that takes the place of this total when it is deleted. It has expired long ago, so it is neither shown nor listed.
     pub(crate) fn deduction(&self, modified: Timestamp) -> Version {
+        debug_assert!(!self.is_reset(), "a reset cannot grow, so it needs no deduction");
         let mut value = Vec::new();
         put_u8(&mut value, u8::from(self.author == Author::Owner));
         for number in [self.origin.map(|origin| origin.0), self.end] {
@@ -190,7 +200,7 @@ impl NewTotal {
 
 impl Version {
     /// The total that this version says was deleted. `None` if it is no deduction.
-    pub(crate) fn deducted(&self) -> Option<Total> {
+    pub fn deducted(&self) -> Option<Total> {
         let is_marked = self.expires == Some(0) && matches!(&self.meta[..], [(name, _)] if name == DEDUCTION);
         is_marked.then(|| Total::decode_deducted(&self.value).ok()).flatten()
     }
@@ -205,8 +215,8 @@ impl Version {
         self.set_words(SOURCES, sources.iter().map(|origin| format!("{:x}", origin.0)));
     }
 
-    /// See [`Version::note_sources`].
-    pub(crate) fn noted_sources(&self) -> impl Iterator<Item = Origin> {
+    /// The sources for whose counts the amount of a reset stands.
+    pub fn noted_sources(&self) -> impl Iterator<Item = Origin> {
         self.origins_in(SOURCES)
     }
 
@@ -254,6 +264,7 @@ impl Version {
 
 /// The value of a total's version.
 pub(crate) fn encode_amount(author: Author, amount: i128) -> Bytes {
+    debug_assert!(checked(amount).is_ok(), "readers ignore an amount beyond the limit");
     [&[u8::from(author == Author::Owner)][..], &amount.to_be_bytes()]
         .concat()
         .into()

@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 use crate::birth::{Origin, Replaced};
 use crate::context::CausalContext;
 use crate::copies::Provenance;
-use crate::counter::{Lifetime, Standing};
+use crate::counter::{Lifetime, Standing, parts_of};
 use crate::dot::{Actor, Dot};
 use crate::object::{ConflictPolicy, Object};
 use crate::replacement::Replacement;
@@ -194,6 +194,10 @@ impl Contribution {
         if versions.is_empty() {
             context.insert(next_dot());
         }
+        debug_assert!(
+            versions.is_sorted_by(|one, next| one.0 < next.0),
+            "later versions get later dots"
+        );
         context.extend(versions.iter().map(|(dot, _)| *dot));
         Object {
             replaced,
@@ -223,6 +227,27 @@ pub(crate) fn version_of_field(
     Version::new(value, content_type, meta, modified, None)
 }
 
+/// A coordinator, with all that it knows of the key that it changes.
+pub(crate) struct Writer<'a> {
+    pub(crate) key: &'a Object,
+    pub(crate) coordinator: Coordinator<'a>,
+}
+
+impl Writer<'_> {
+    fn check_growth(&self, replaced: &[&(Dot, Version)], new: &Version) -> Result<(), ChangeError> {
+        let size = |version: &Version| version.value.len() + field_of(version).map_or(0, str::len);
+        let freed: usize = replaced.iter().map(|(_, version)| size(version)).sum();
+        let bytes: usize = self.key.versions().iter().map(|(_, version)| size(version)).sum();
+        if replaced.is_empty() && self.key.versions().len() >= MAX_ENTRIES {
+            return Err(ChangeError::TooMany);
+        }
+        if size(new) > freed && bytes - freed + size(new) > MAX_COLLECTION_BYTES {
+            return Err(ChangeError::TooLarge);
+        }
+        Ok(())
+    }
+}
+
 impl Object {
     /// The contribution of an operation. `self` is all that its coordinator knows of the key, filled.
     ///
@@ -240,12 +265,12 @@ impl Object {
         lifetime: Lifetime,
         seen: Option<&CausalContext>,
     ) -> Result<Contribution, ChangeError> {
-        let modified = coordinator.modified;
+        let (modified, writer) = (coordinator.modified, Writer { key: self, coordinator });
         let is_seen = |dot: Dot| seen.is_none_or(|seen| seen.contains(dot));
         let (replaced, version): (Vec<&(Dot, Version)>, Option<Version>) = match change {
-            Change::Increment(by) => return self.increment(*by, coordinator, lifetime),
-            Change::Reset(to, provenance) => return self.reset(*to, *provenance, coordinator, lifetime),
-            Change::Replace(replacement) => return self.replace(&replacement.contents, coordinator),
+            Change::Increment(by) => return writer.increment(*by, lifetime),
+            Change::Reset(to, provenance) => return writer.reset(*to, *provenance, lifetime),
+            Change::Replace(replacement) => return writer.replace(&replacement.contents),
             Change::Add(element) => {
                 let version = Version::new(element.as_bytes().clone(), None, Vec::new(), modified, None);
                 (self.of_element(element, |_| true), Some(version))
@@ -262,7 +287,7 @@ impl Object {
             Change::Unset(field) => (self.of_field(field, is_seen), None),
         };
         if let Some(version) = &version {
-            self.check_growth(&replaced, version)?;
+            writer.check_growth(&replaced, version)?;
         }
         Ok(Contribution {
             versions: version.into_iter().collect(),
@@ -291,19 +316,6 @@ impl Object {
         versions
             .filter(|(dot, version)| field_of(version) == Some(field.as_str()) && is_seen(*dot))
             .collect()
-    }
-
-    fn check_growth(&self, replaced: &[&(Dot, Version)], new: &Version) -> Result<(), ChangeError> {
-        let size = |version: &Version| version.value.len() + field_of(version).map_or(0, str::len);
-        let freed: usize = replaced.iter().map(|(_, version)| size(version)).sum();
-        let bytes: usize = self.versions().iter().map(|(_, version)| size(version)).sum();
-        if replaced.is_empty() && self.versions().len() >= MAX_ENTRIES {
-            return Err(ChangeError::TooMany);
-        }
-        if size(new) > freed && bytes - freed + size(new) > MAX_COLLECTION_BYTES {
-            return Err(ChangeError::TooLarge);
-        }
-        Ok(())
     }
 
     /// What a reader gets. For values this is [`Object::visible`]. A counter, a set or a map is one JSON document.
@@ -353,7 +365,7 @@ impl Object {
     /// it is the one that expires last, if that is another one.
     pub fn parts(&self, wall_ms: u64, policy: ConflictPolicy) -> Vec<Version> {
         match policy {
-            ConflictPolicy::Counter => self.parts_of_counter(wall_ms),
+            ConflictPolicy::Counter => parts_of(self.counted(wall_ms)),
             ConflictPolicy::Siblings if self.versions().len() > 1 => {
                 let end = |version: &Version| version.expires.unwrap_or(u64::MAX);
                 let outliving = |shown: &Version| {

@@ -103,7 +103,7 @@ impl Version {
     }
 
     /// Its place among concurrent versions, if it is stored under this dot. The greatest wins. The order is the same in all linked clusters.
-    pub(crate) fn rank(&self, dot: Dot) -> (Timestamp, Dot) {
+    pub fn rank(&self, dot: Dot) -> (Timestamp, Dot) {
         (self.modified, self.birth.as_ref().map_or(dot, |birth| birth.dot))
     }
 

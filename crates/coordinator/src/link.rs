@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_api::ALL_BUCKETS;
-use annulus_causality::Keep;
 use annulus_ring::{Bucket, BucketError, Key, NameFlaw};
+
+use crate::difference::Keep;
 
 /// A link has at most this many addresses of its source. It needs only one that answers.
 pub const MAX_SOURCE_ADDRESSES: usize = 16;
@@ -105,7 +106,7 @@ pub struct Link {
     pub covers: Covers,
     /// Whether it copies the source's accounts. Only one that covers a cluster can.
     pub accounts: bool,
-    /// See [`Caution::trusts_imports`](annulus_causality::Caution::trusts_imports).
+    /// See [`Caution::trusts_imports`](crate::Caution::trusts_imports).
     pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,

@@ -3,8 +3,6 @@
 
 mod codec;
 mod context;
-mod deductions;
-mod difference;
 mod expiry;
 mod linked;
 mod object;

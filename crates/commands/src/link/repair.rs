@@ -141,8 +141,8 @@ impl Repair {
     /// Lets the link resolve the differences. If it cannot do so now, it must not do so later, when the source may have another state.
     async fn resolve(&self, client: &Client, keep: Keep) -> Result<Link, Failure> {
         let task = LinkTask::Repair(match keep {
-            Keep::Source => annulus_causality::Keep::Source,
-            Keep::Both => annulus_causality::Keep::Both,
+            Keep::Source => annulus_coordinator::Keep::Source,
+            Keep::Both => annulus_coordinator::Keep::Both,
         });
         let is_refused = Cell::new(false);
         let repair = async || {

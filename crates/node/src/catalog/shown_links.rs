@@ -4,7 +4,8 @@
 //! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
 //! compared, so it says [what its history rules out](Divergence::OnlyOwnValues).
 
-use annulus_causality::{Keep, Origin};
+use annulus_causality::Origin;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{Divergence, Link, LinkRole, LinkTask, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkProgress, StandbyLink};

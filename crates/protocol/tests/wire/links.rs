@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus_causality::{
-    Actor, CausalContext, ConflictPolicy, Dot, Export, Keep, Object, Origin, Provenance, Reach, Reader, Timestamp,
-    Version,
+    Actor, CausalContext, ConflictPolicy, Dot, Export, Object, Origin, Provenance, Reach, Reader, Timestamp, Version,
 };
+use annulus_coordinator::Keep;
 use annulus_coordinator::{
     Agreed, Asked, Barrier, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
     HeldKeys, Inventory, InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::{ConflictPolicy, Keep, Object};
+use annulus_causality::{ConflictPolicy, Object};
+use annulus_coordinator::Keep;
 use annulus_coordinator::{LinkTask, Request};
 use annulus_ring::{Layout, Placement, Topology};
 use annulus_sorting::Gather as _;

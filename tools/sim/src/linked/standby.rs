@@ -1,6 +1,7 @@
 //! The end of a run with a standby, once all mishaps are over: the operator repairs it, switches to it, and empties the old primary.
 
-use annulus_causality::{ConflictPolicy, Keep};
+use annulus_causality::ConflictPolicy;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{Answer, BucketPatch, Level, LinkTask, Operation, Options, Patch, Request};
 
 use super::clients::{self, Bucket, Fate, KEYS, Write};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::Keep;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{LinkState, LinkTask, LinkView, SourceAnswer, SourceRequest};
 use annulus_ring::Bucket;
 

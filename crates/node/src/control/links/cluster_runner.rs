@@ -11,7 +11,8 @@ mod summary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_causality::{Instant, Keep};
+use annulus_causality::Instant;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{
     Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };

@@ -1,6 +1,6 @@
 //! Operators' requests about links, and the records that they make.
 
-use annulus_causality::Keep;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{
     Answer, Covers, Failure, InventoryRequest, InventoryWish, Link, LinkName, LinkOrder, LinkRequest, LinkRole,
     LinkSpec, LinkTask, Reply, SourceRequest,

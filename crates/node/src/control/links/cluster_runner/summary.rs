@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_causality::Keep;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{Agreed, LinkCounts, LinkTask, Verified};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{Caution, ConflictPolicy, Difference, Doubt, Export, Instant, MergeEffect, Reach};
+use annulus_causality::{ConflictPolicy, Export, Instant, MergeEffect, Reach};
 use annulus_coordinator::{
     Answer, Barrier, Durability, Failure, Followed, FollowedPage, KeyRequest, Level, LinkTask, Mode, Operation,
     Options, Reply,
 };
+use annulus_coordinator::{Caution, Difference, Doubt};
 use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
 use annulus_sorting::Gather as _;

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use annulus_causality::{Difference, Instant, Keep};
+use annulus_causality::Instant;
 use annulus_coordinator::Verified;
+use annulus_coordinator::{Difference, Keep};
 use annulus_protocol::CheckBasis;
 use annulus_ring::Key;
 use annulus_sorting::Order as _;

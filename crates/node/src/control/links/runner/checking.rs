@@ -1,6 +1,7 @@
 //! Decides when a link compares its bucket with the source, what it requires of each key, and what follows from the result (ADR 37).
 
-use annulus_causality::{Caution, Demand, Difference, Doubt, Keep, Reach};
+use annulus_causality::Reach;
+use annulus_coordinator::{Caution, Demand, Difference, Doubt, Keep};
 use annulus_coordinator::{LinkName, LinkRole, LinkTask, Verified};
 use annulus_protocol::{CheckBasis, LinkPosition};
 use annulus_ring::Key;

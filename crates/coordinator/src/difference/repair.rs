@@ -2,16 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use annulus_causality::{Admitted, Birth, ConflictPolicy, Dot, Origin, Total, Version};
 use annulus_mutants::{Mutant, planted};
-use annulus_sorting::Gather as _;
 
 use super::{Demand, Difference, Sides, Stray};
-use crate::birth::{Birth, Origin};
-use crate::dot::Dot;
-use crate::linked::Admitted;
-use crate::object::ConflictPolicy;
-use crate::total::Total;
-use crate::version::Version;
 
 impl Sides<'_> {
     pub(super) fn keep_source(
@@ -50,16 +44,16 @@ impl Sides<'_> {
             decided.dropped.insert(dot);
             if let Some(birth) = version.birth() {
                 // Not abroad: if the origin finds the version again, it keeps it.
-                decided.export.replaced.births.insert(birth);
+                decided.export.add_dead(birth);
             }
         }
         let births = only_there.iter().map(|stray| stray.birth);
         decided.revived = births
             .filter(|birth| birth.origin == own || self.here.has_replaced(*birth))
-            .gather();
+            .collect();
         // A write that the source has lost may have replaced any of its versions. One that a later write of the same node follows stays dead.
         let staying = self.here.born(own).filter(|(dot, ..)| !decided.dropped.contains(*dot));
-        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).gather();
+        let writers: BTreeSet<_> = staying.map(|(_, birth, _)| writer(birth)).collect();
         let dead_here = self.live_there().map(|(birth, _)| birth).filter(|birth| {
             (birth.origin == own || self.here.has_replaced(*birth)) && !writers.contains(&writer(*birth))
         });
@@ -93,10 +87,7 @@ impl Sides<'_> {
             if self.receiver.policy == ConflictPolicy::Counter && Total::of(dot, version).is_some_and(is_uncountable) {
                 return Err(Difference::Uncountable);
             }
-            let mut copy = version.clone();
-            copy.birth = None;
-            decided.export.versions.push((birth.of_copy(), copy));
-            decided.export.replaced.pass_on(birth);
+            decided.export.replace_by_copy(birth, version);
             decided.dropped.insert(dot);
         }
         // Stored data may lack a deduction that was removed like an expired value.
@@ -110,7 +101,7 @@ impl Sides<'_> {
         for &Stray { birth, why, .. } in only_there {
             match why {
                 Difference::LostThere if applies_here(birth) => _ = decided.revived.insert(birth),
-                Difference::LostThere => decided.export.replaced.pass_on(birth),
+                Difference::LostThere => decided.export.pass_on(birth),
                 Difference::LostHere if birth.origin == self.receiver.origin => _ = decided.revived.insert(birth),
                 _ => {}
             }
@@ -120,7 +111,7 @@ impl Sides<'_> {
 
     /// Whether either side has deleted a part of this total. The deduction would not apply to a copy.
     fn has_deduction_of(&self, total: &Total) -> bool {
-        let there = self.there.versions.iter().map(|(_, version)| version);
+        let there = self.there.versions().iter().map(|(_, version)| version);
         let versions = self.here.versions().iter().map(|(_, version)| version).chain(there);
         versions
             .filter_map(Version::deducted)

@@ -5,20 +5,15 @@
 //! and says so in a [`Caution`]. ADR 37 has the reasons.
 
 mod counters;
+mod lost;
 mod repair;
 
 use std::collections::BTreeSet;
 
+use annulus_causality::{
+    Admitted, Birth, CausalContext, ConflictPolicy, Dot, Export, Object, Origin, Reach, Total, Version,
+};
 use annulus_mutants::{Mutant, planted};
-use annulus_sorting::Gather as _;
-
-use crate::birth::{Birth, Origin};
-use crate::context::CausalContext;
-use crate::dot::Dot;
-use crate::linked::{Admitted, Export};
-use crate::object::{ConflictPolicy, Object};
-use crate::total::Total;
-use crate::version::Version;
 
 /// What a link requires of a key before it merges it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,7 +26,7 @@ pub struct Caution {
     pub is_standby: bool,
     /// Whether the bucket has links beside this one.
     pub has_other_links: bool,
-    /// Whether an operator has said that no [copy](crate::Provenance::Copied) of a counter includes what the other side has counted.
+    /// Whether an operator has said that no [copy](annulus_causality::Provenance::Copied) of a counter includes what the other side has counted.
     pub trusts_imports: bool,
     /// Whose closed spans prove nothing.
     pub doubt: Doubt,
@@ -74,10 +69,6 @@ impl Default for Doubt {
     }
 }
 
-/// For some origins, a time by their own clocks, in milliseconds since the Unix epoch. It stands for the versions that were written before.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reach(pub Vec<(Origin, u64)>);
-
 /// How an operator resolves differences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
@@ -119,36 +110,12 @@ pub struct Receiver {
     pub before_loss_ms: u64,
 }
 
-impl Caution {
-    /// Whether the coordinator must first ask other owners. They may have a version that it lacks, and that the merge would remove.
-    pub fn needs_other_owners(&self) -> bool {
-        self.doubt != Doubt::default() || self.keep.is_some()
-    }
-
-    /// Whether the link may be meeting this key for the first time, or is checking it.
-    fn is_wary(&self) -> bool {
-        self.demand > Demand::Nothing || self.keep.is_some() || self.is_source_doubted
-    }
-}
-
 impl Doubt {
     fn concerns(&self, origin: Origin) -> bool {
         match self {
             Doubt::About(origins) => origins.contains(&origin),
             Doubt::All => true,
         }
-    }
-}
-
-impl Reach {
-    /// The time of an origin.
-    pub fn of(&self, origin: Origin) -> Option<u64> {
-        self.0.iter().find(|(of, _)| *of == origin).map(|(_, until)| *until)
-    }
-
-    fn includes(&self, birth: Birth, version: &Version) -> bool {
-        self.of(birth.origin)
-            .is_some_and(|until| version.modified.millis <= until)
     }
 }
 
@@ -170,26 +137,37 @@ struct Sides<'a> {
     receiver: Receiver,
 }
 
-impl Object {
-    /// Checks an export before it is [merged](Object::merge). `self` is all that the coordinator knows of the key, filled.
+impl Caution {
+    /// Whether the coordinator must first ask other owners. They may have a version that it lacks, and that the merge would remove.
+    pub fn needs_other_owners(&self) -> bool {
+        self.doubt != Doubt::default() || self.keep.is_some()
+    }
+
+    /// Whether the link may be meeting this key for the first time, or is checking it.
+    fn is_wary(&self) -> bool {
+        self.demand > Demand::Nothing || self.keep.is_some() || self.is_source_doubted
+    }
+
+    /// Checks an export before it is [merged](Object::merge). `key` is all that the coordinator knows of the key, filled.
     ///
     /// # Errors
-    /// If the two sides differ in a way that `caution` neither allows nor resolves.
-    pub fn admit(&self, mut export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
+    /// If the two sides differ in a way that this caution neither allows nor resolves.
+    pub fn admit(&self, key: &Object, mut export: Export, receiver: Receiver) -> Result<Admitted, Difference> {
         if receiver.policy == ConflictPolicy::Counter {
-            export.clear_for_import(receiver.origin, caution.trusts_imports);
+            export.clear_for_import(receiver.origin, self.trusts_imports);
         }
-        let mut admitted = self.resolve(export, caution, receiver)?;
-        self.check_sum(&mut admitted, caution, receiver)?;
+        let mut admitted = self.resolve(key, export, receiver)?;
+        admitted.deleted = lost::deleted_while_lost(key, &admitted.export, receiver);
+        self.check_sum(key, &mut admitted, receiver)?;
         Ok(admitted)
     }
 
-    fn resolve(&self, export: Export, caution: &Caution, receiver: Receiver) -> Result<Admitted, Difference> {
+    fn resolve(&self, key: &Object, export: Export, receiver: Receiver) -> Result<Admitted, Difference> {
         let sides = Sides {
-            here: self,
+            here: key,
             there: &export,
             effective_there: export.effective(receiver.wall_ms, receiver.policy),
-            caution,
+            caution: self,
             receiver,
         };
         let (only_here, only_there) = (sides.only_here(), sides.only_there());
@@ -201,17 +179,14 @@ impl Object {
             }
         });
         let mut decided = Admitted::default();
-        match (
-            reasons.chain(only_there.iter().map(|stray| stray.why)).min(),
-            caution.keep,
-        ) {
-            (None, _) => return Ok(self.with_deleted(export.into(), receiver)),
+        match (reasons.chain(only_there.iter().map(|stray| stray.why)).min(), self.keep) {
+            (None, _) => return Ok(export.into()),
             (Some(why), None) => return Err(why),
             (_, Some(Keep::Source)) => sides.keep_source(&only_here, &only_there, &mut decided)?,
             (_, Some(Keep::Both)) => sides.keep_both(&only_here, &only_there, &mut decided)?,
         }
         decided.export = export.join(decided.export);
-        Ok(self.with_deleted(decided, receiver))
+        Ok(decided)
     }
 }
 
@@ -234,7 +209,7 @@ impl<'a> Sides<'a> {
                 return Some(Difference::Unproven);
             }
             if there.has_dead(own, birth) {
-                let is_proven = there.replaced.is_abroad(birth) || !there.replaced.births.is_closed(birth);
+                let is_proven = there.replaced().is_abroad(birth) || !there.replaced().is_closed(birth);
                 let is_doubted = caution.doubt.concerns(birth.origin) || gone_back.contains(&birth.origin);
                 return (is_doubted && !is_proven && !planted(Mutant::ClosedSpanBelieved))
                     .then_some(Difference::Unproven);
@@ -285,7 +260,7 @@ impl<'a> Sides<'a> {
             && !self.there.has_dead(self.receiver.origin, birth)
     }
 
-    /// Whether a version that was [withdrawn](crate::Replaced::has_withdrawals) here may have been deleted since. Only its origin can say.
+    /// Whether a version that was [withdrawn](annulus_causality::Replaced::has_withdrawals) here may have been deleted since. Only its origin can say.
     fn may_have_missed_delete(&self, birth: Birth) -> bool {
         let must_equal = self.caution.is_standby && !self.caution.has_other_links;
         let was_withdrawn = self
@@ -300,7 +275,7 @@ impl<'a> Sides<'a> {
         self.caution.demand >= Demand::BothIntact
             && self.here.is_revived(dot)
             && self.is_third(birth.origin)
-            && self.there.replaced.is_abroad(birth)
+            && self.there.replaced().is_abroad(birth)
     }
 
     fn is_held(&self, birth: Birth) -> bool {
@@ -313,10 +288,8 @@ impl<'a> Sides<'a> {
     }
 
     fn totals_there(&self) -> impl Iterator<Item = Total> {
-        self.live_there().filter_map(|(birth, version)| {
-            let origin = Some(birth.origin);
-            Total::of(birth.dot, version).map(|total| Total { origin, ..total })
-        })
+        self.live_there()
+            .filter_map(|(birth, version)| Some(Total::of(birth.dot, version)?.in_bucket(birth.origin)))
     }
 
     /// Whether the source has a total that includes one which was deleted here.
@@ -341,13 +314,12 @@ impl<'a> Sides<'a> {
                 origin,
                 dot: deleted.last,
             },
-            &self.there.replaced,
+            self.there.replaced(),
         );
-        let is_unproven =
-            self.caution.is_source_doubted && replaced.births.is_closed(birth) && !replaced.is_abroad(birth);
+        let is_unproven = self.caution.is_source_doubted && replaced.is_closed(birth) && !replaced.is_abroad(birth);
         // Within one incarnation, a total only grows.
         let includes_deleted = |total: Total| total.last.actor == birth.dot.actor && total.includes(deleted);
-        let is_known = self.totals_there().any(includes_deleted) || (replaced.births.contains(birth) && !is_unproven);
+        let is_known = self.totals_there().any(includes_deleted) || (replaced.contains(birth) && !is_unproven);
         let is_earlier = |total: Total| {
             total.origin == deleted.origin
                 && total.first <= deleted.first
@@ -373,7 +345,7 @@ impl<'a> Sides<'a> {
     fn only_there(&self) -> Vec<Stray<()>> {
         let Sides { here, caution, .. } = *self;
         let own = self.receiver.origin;
-        let held: BTreeSet<Birth> = here.born(own).map(|(_, birth, _)| birth).gather();
+        let held: BTreeSet<Birth> = here.born(own).map(|(_, birth, _)| birth).collect();
         let must_equal = caution.demand == Demand::Equal;
         let why_own = |birth: Birth| {
             if here.context().contains(birth.dot) || here.has_replaced(birth) {
@@ -385,15 +357,15 @@ impl<'a> Sides<'a> {
         let why = |birth: Birth, version: &Version| {
             if birth.origin == own {
                 why_own(birth)
-            } else if caution.is_standby && here.has_replaced(birth) && self.there.replaced.is_announced(birth) {
+            } else if caution.is_standby && here.has_replaced(birth) && self.there.replaced().is_announced(birth) {
                 Some(Difference::LostHere)
             } else if here.replaced().is_some_and(|replaced| replaced.is_abroad(birth)) {
                 must_equal.then_some(Difference::WrittenHere)
             } else if here.has_replaced(birth) {
                 let is_of_source = caution.source == Some(birth.origin);
                 // No owner that is merely behind sends this. The source was restored, and uses an incarnation that it had closed.
-                let is_reopened = here.replaced().is_some_and(|replaced| replaced.births.is_closed(birth))
-                    && !self.there.replaced.births.is_closed(birth);
+                let is_reopened = here.replaced().is_some_and(|replaced| replaced.is_closed(birth))
+                    && !self.there.replaced().is_closed(birth);
                 let is_checked = caution.demand > Demand::Nothing || is_reopened;
                 (must_equal || (is_of_source && is_checked)).then_some(Difference::LostThere)
             } else if !held.contains(&birth.of_original()) && self.is_proven_dead_here(birth.of_original()) {
@@ -426,7 +398,7 @@ impl<'a> Sides<'a> {
 
     fn is_proven_dead_here(&self, birth: Birth) -> bool {
         self.here.replaced().is_some_and(|replaced| {
-            replaced.is_abroad(birth) || (replaced.births.contains(birth) && !replaced.births.is_closed(birth))
+            replaced.is_abroad(birth) || (replaced.contains(birth) && !replaced.is_closed(birth))
         })
     }
 
@@ -440,8 +412,8 @@ impl<'a> Sides<'a> {
             return BTreeSet::new();
         };
         let live = self.live_there().map(|(birth, _)| birth);
-        live.filter(|birth| replaced.births.contains(*birth) && !replaced.is_abroad(*birth))
+        live.filter(|birth| replaced.contains(*birth) && !replaced.is_abroad(*birth))
             .map(|birth| birth.origin)
-            .gather()
+            .collect()
     }
 }

@@ -8,9 +8,10 @@ mod strong;
 use std::num::NonZeroI64;
 
 use annulus_causality::{
-    Actor, CausalContext, Caution, Change, ConflictPolicy, Contents, Contribution, Coordinator, Demand, Difference,
-    Dot, Doubt, Element, Field, Keep, Lifetime, Object, Origin, Provenance, Receiver, Replacement, Standing, Timestamp,
+    Actor, CausalContext, Change, ConflictPolicy, Contents, Contribution, Coordinator, Dot, Element, Field, Lifetime,
+    Object, Origin, Provenance, Replacement, Standing, Timestamp,
 };
+use annulus_coordinator::{Caution, Demand, Difference, Doubt, Keep, Receiver};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -31,7 +32,7 @@ impl Node {
     fn new(cluster: u64, node: u64) -> Node {
         Node {
             cluster: Origin(cluster),
-            last: crate::dot(node, 0),
+            last: crate::difference::dot(node, 0),
             object: Object::default(),
             sharers: vec![Origin(cluster)],
             damaged_at: 0,
@@ -56,7 +57,8 @@ impl Node {
         Coordinator {
             sharers: &self.sharers,
             standing: Standing::Owner { after: self.damaged_at },
-            ..crate::owner(self.last.actor, Timestamp { millis, logical: 0 })
+            actor: self.last.actor,
+            modified: Timestamp { millis, logical: 0 },
         }
     }
 
@@ -123,9 +125,9 @@ impl Node {
         };
         let to = caution.keep.map_or(self.cluster, |_| Origin::NOBODY);
         let before = self.object.clone();
-        let admitted = before.admit(
+        let admitted = caution.admit(
+            &before,
             source.object.clone().export(receiver.policy, source.cluster, to),
-            caution,
             receiver,
         )?;
         let merged = before.merge(receiver.origin, admitted, || self.next_dot());

@@ -1,6 +1,7 @@
 //! Deletes and resets at the follower of a strong counter.
 
-use annulus_causality::{Change, ConflictPolicy, Demand, Difference, Keep, Provenance, Timestamp, Version};
+use annulus_causality::{Change, ConflictPolicy, Provenance, Timestamp, Version};
+use annulus_coordinator::{Demand, Difference, Keep};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

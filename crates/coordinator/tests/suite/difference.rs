@@ -3,18 +3,24 @@
 use std::collections::BTreeSet;
 
 use annulus_causality::{
-    Actor, CausalContext, Caution, ConflictPolicy, Demand, Difference, Dot, Doubt, Keep, MAX_SKEW, Object, Origin,
-    Reach, Receiver,
+    Actor, CausalContext, ConflictPolicy, Dot, MAX_SKEW, Object, Origin, Reach, Timestamp, Version,
 };
+use annulus_coordinator::{Caution, Demand, Difference, Doubt, Keep, Receiver};
 use proptest::collection::vec;
 use proptest::prelude::*;
-
-use crate::version;
 
 const SOURCE: Origin = Origin(1);
 const FOLLOWER: Origin = Origin(2);
 const THIRD: Origin = Origin(3);
 const SKEW_MS: u64 = MAX_SKEW.as_millis() as u64;
+
+pub(crate) fn dot(node: u64, counter: u64) -> Dot {
+    Dot::new(Actor { node, incarnation: 1 }, counter)
+}
+
+fn version(value: &'static str, millis: u64) -> Version {
+    Version::new(value.into(), None, Vec::new(), Timestamp { millis, logical: 0 }, None)
+}
 
 /// One key on one node. Each value is its own timestamp.
 #[derive(Clone, Debug)]
@@ -27,7 +33,7 @@ struct Side {
 
 impl Side {
     fn new(origin: Origin) -> Side {
-        let (object, last) = (Object::default(), crate::dot(origin.0, 0));
+        let (object, last) = (Object::default(), dot(origin.0, 0));
         Side {
             origin,
             object,
@@ -94,7 +100,7 @@ impl Side {
             source.origin,
             keep.map_or(self.origin, |_| Origin::NOBODY),
         );
-        let admitted = self.object.admit(export, &caution, receiver)?;
+        let admitted = caution.admit(&self.object, export, receiver)?;
         let before = self.object.clone();
         let merged = before.merge(receiver.origin, admitted, || self.next_dot());
         self.object = before.join(merged.object);
@@ -236,10 +242,10 @@ fn an_expired_write_that_hides_the_value_of_the_source_is_a_difference() {
         wall_ms: 9,
         before_loss_ms: 0,
     };
-    let admitted = here
+    let admitted = caution
         .admit(
+            &here,
             source.object.clone().export(policy, SOURCE, Origin::NOBODY),
-            &caution,
             receiver,
         )
         .unwrap();
@@ -255,7 +261,7 @@ fn a_lost_write_behind_an_expired_one_is_a_difference() {
     follower.follow(&source, Demand::Equal, None).unwrap();
     let (policy, mut brief) = (ConflictPolicy::LastWriteWins, version("test", 2));
     brief.expires = Some(5);
-    let there = Object::default().write(crate::dot(9, 1), Some(brief), None, policy);
+    let there = Object::default().write(dot(9, 1), Some(brief), None, policy);
     let receiver = Receiver {
         origin: FOLLOWER,
         policy,
@@ -269,7 +275,7 @@ fn a_lost_write_behind_an_expired_one_is_a_difference() {
             demand,
             ..Caution::default()
         };
-        here.admit(export, &caution, receiver)
+        caution.admit(here, export, receiver)
     };
     let admitted = admit(&follower.object, Demand::Nothing).unwrap();
     let here = follower

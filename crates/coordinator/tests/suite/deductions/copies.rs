@@ -1,6 +1,7 @@
 //! No link adds the copy of a counter to what it may include, unless an operator allows that.
 
-use annulus_causality::{Caution, Change, Demand, Difference, Keep, Lifetime, Provenance};
+use annulus_causality::{Change, Lifetime, Provenance};
+use annulus_coordinator::{Caution, Demand, Difference, Keep};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

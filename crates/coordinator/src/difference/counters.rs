@@ -2,44 +2,34 @@
 
 use std::collections::BTreeMap;
 
-use annulus_sorting::Gather as _;
+use annulus_causality::{Admitted, Birth, Clash, ConflictPolicy, Export, Held, Object, Total};
 
 use super::{Caution, Demand, Difference, Receiver, Sides};
-use crate::birth::{Birth, Origin};
-use crate::counter::Held;
-use crate::linked::{Admitted, Export};
-use crate::object::{ConflictPolicy, Object};
-use crate::total::{Author, Total};
 
-impl Object {
-    /// Whether the export of a counter has a copy that is not here, not even in an earlier state.
-    pub fn lacks_copy(&self, export: &Export, own: Origin) -> bool {
-        let copies = export.versions.iter().filter(|(_, version)| version.began_as_copy());
-        let mut copies =
-            copies.filter_map(|(birth, version)| Some(Total::of(birth.dot, version)?.in_bucket(birth.origin)));
-        copies.any(|copy| !self.totals().any(|held| copy.includes(&held.total.in_bucket(own))))
+impl From<Clash> for Difference {
+    fn from(clash: Clash) -> Difference {
+        match clash {
+            Clash::Overlap => Difference::Uncountable,
+            Clash::UnclearedCopy => Difference::Copied,
+        }
     }
+}
 
-    /// Whether the export has versions of an origin that has none here.
-    pub fn lacks_origin(&self, export: &Export, own: Origin) -> bool {
-        let mut origins = export.versions.iter().map(|(birth, _)| birth.origin);
-        origins.any(|origin| self.born(own).all(|(_, held, _)| held.origin != origin))
-    }
-
-    /// Refuses a merge that would leave totals in [conflict](crate::copies).
+impl Caution {
+    /// Refuses a merge that would leave totals in [conflict](annulus_causality::Conflict).
     pub(super) fn check_sum(
         &self,
+        key: &Object,
         admitted: &mut Admitted,
-        caution: &Caution,
         receiver: Receiver,
     ) -> Result<(), Difference> {
-        if !has_secondhand_totals(self, &admitted.export, receiver) {
+        if !has_secondhand_totals(key, &admitted.export, receiver) {
             return Ok(());
         }
-        let merged = self.if_merged(receiver.origin, admitted);
-        for conflict in self.conflicts_after(&merged, receiver.origin, receiver.wall_ms) {
-            if conflict.why != Difference::Copied || !caution.trusts_imports {
-                return Err(conflict.why);
+        let merged = key.if_merged(receiver.origin, admitted);
+        for conflict in key.conflicts_after(&merged, receiver.origin, receiver.wall_ms) {
+            if conflict.why == Clash::Overlap || !self.trusts_imports {
+                return Err(conflict.why.into());
             }
             if conflict.is_hidden {
                 let births = conflict.totals.iter().filter_map(|held| held.version.birth());
@@ -66,8 +56,12 @@ impl Sides<'_> {
         let needs_trust = !self.caution.trusts_imports && self.caution.demand != Demand::Equal;
         let merged = self.here.if_merged(origin, &self.there.clone().into());
         let conflicts = self.here.conflicts_after(&merged, origin, wall_ms).into_iter();
-        for conflict in conflicts.filter(|conflict| conflict.why != Difference::Copied || needs_trust) {
-            found.extend(conflict.totals.map(|held| (self.birth_of(&held.total), conflict.why)));
+        for conflict in conflicts.filter(|conflict| conflict.why == Clash::Overlap || needs_trust) {
+            found.extend(
+                conflict
+                    .totals
+                    .map(|held| (self.birth_of(&held.total), conflict.why.into())),
+            );
         }
         found.extend(self.clashing_resets());
         found
@@ -96,10 +90,8 @@ impl Sides<'_> {
         let (mut ours, mut theirs) = (self.here.live_totals(wall_ms), merged.live_totals(wall_ms));
         ours.retain(|Held { total, .. }| is_unknown_there(total) && !(total.is_reset() && total.amount == 0));
         theirs.retain(|held| is_unknown_here(&held.total));
-        let may_be_import = |held: &Held<'_>| {
-            let is_linked = matches!(held.total.author, Author::Reset(scope) if scope.is_linked);
-            held.total.includes_reset && !is_linked && !held.is_copy()
-        };
+        let may_be_import =
+            |held: &Held<'_>| held.total.includes_reset && !held.total.is_linked_reset() && !held.is_copy();
         !ours.is_empty() && !theirs.is_empty() && ours.iter().chain(&theirs).any(may_be_import)
     }
 
@@ -122,7 +114,7 @@ impl Sides<'_> {
         let clashing = self.here.live_totals(wall_ms).into_iter().filter(clashes);
         clashing
             .map(|held| (self.birth_of(&held.total), Difference::Uncountable))
-            .gather()
+            .collect()
     }
 }
 
@@ -130,10 +122,10 @@ impl Sides<'_> {
 fn has_secondhand_totals(here: &Object, there: &Export, receiver: Receiver) -> bool {
     let all = || {
         let here = here.born(receiver.origin).map(|(_, birth, version)| (birth, version));
-        here.chain(there.versions.iter().map(|(birth, version)| (*birth, version)))
+        here.chain(there.versions().iter().map(|(birth, version)| (*birth, version)))
     };
     let mut origins = all().map(|(birth, _)| birth.origin);
     receiver.policy == ConflictPolicy::Counter
         && (origins.next()).is_some_and(|first| origins.any(|other| other != first))
-        && all().any(|(_, version)| version.provenance_meta().is_some() || version.noted_sources().next().is_some())
+        && all().any(|(_, version)| version.has_provenance() || version.noted_sources().next().is_some())
 }
