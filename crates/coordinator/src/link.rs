@@ -110,7 +110,7 @@ pub struct Link {
     pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,
-    /// The version at which the link got its role. 0 in a stored record that does not say.
+    /// Orders the records of data format 6, which nodes could write at the same time: the version at which the link got its role, or 0.
     pub role_since: u64,
     /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` in
     /// a stored record that does not say.

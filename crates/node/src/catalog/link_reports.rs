@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use annulus_causality::{DecodeError, Instant, Reader, put_bytes};
 use annulus_coordinator::LinkName;
-use annulus_metadata::Table;
-use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
+use annulus_protocol::{ClusterProgress, LinkProgress};
 use annulus_ring::Bucket;
 use annulus_sorting::{Gather as _, Order as _};
 
@@ -28,7 +27,7 @@ const CLUSTERS: &str = "link-clusters";
 
 #[derive(Debug, Default)]
 pub(crate) struct LinkReports {
-    /// Those of each bucket are ordered by [`LinkRecord::created`] and name.
+    /// Those of each bucket are ordered by [`LinkProgress::created`] and name.
     by_bucket: BTreeMap<Bucket, Vec<LinkProgress>>,
     of_clusters: BTreeMap<LinkName, ClusterProgress>,
     singles: Checkpoint,
@@ -118,6 +117,10 @@ impl LinkReports {
                     has_first = true;
                 }
             }
+            debug_assert!(
+                known.is_sorted_by(|one, next| (one.created, &one.name) < (next.created, &next.name)),
+                "a link has one report for each bucket"
+            );
         }
         has_first
     }
@@ -148,8 +151,8 @@ impl LinkReports {
     }
 
     /// Limits the reports of links that were removed.
-    pub(super) fn forget_oldest(&mut self, records: &Table<LinkRecord>) {
-        let witnesses = self.of_buckets().filter(|report| !is_of_live_link(records, report));
+    pub(super) fn forget_oldest(&mut self, is_of_removed_link: impl Fn(&LinkProgress) -> bool) {
+        let witnesses = self.of_buckets().filter(|report| is_of_removed_link(report));
         let (parts, singles): (Vec<_>, Vec<_>) = witnesses.partition(|report| report.is_part);
         let beyond = |mut reports: Vec<&LinkProgress>, most: usize| {
             reports.order_by_key(|report| Reverse(report.created));
@@ -165,11 +168,6 @@ impl LinkReports {
         }
         self.by_bucket.retain(|_, reports| !reports.is_empty());
     }
-}
-
-pub(super) fn is_of_live_link(records: &Table<LinkRecord>, report: &LinkProgress) -> bool {
-    let record = records.get(&report.name);
-    record.is_some_and(|record| record.link.is_some() && record.created == report.created)
 }
 
 /// Whether a restart would lose much if the later report were not stored.

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use annulus_causality::Origin;
-use annulus_coordinator::{Link, LinkRole, LinkState};
+use annulus_coordinator::{Covers, Link, LinkRole, LinkState};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::origins::source_origins;
-use crate::catalog::{BucketLink, Catalog, ClusterLink, wall_ms_of};
+use crate::catalog::{BucketLink, Catalog, DeclaredLink, wall_ms_of};
 use crate::cluster::Cluster;
 
 /// Runners report every few seconds. After this time without a report, no node runs the link.
@@ -38,13 +38,16 @@ impl Catalog {
     }
 
     /// The worst state of all its buckets.
-    pub(crate) fn cluster_link_state(&self, cluster: &Cluster, link: &ClusterLink) -> LinkState {
+    pub(crate) fn state_of_whole(&self, cluster: &Cluster, link: &DeclaredLink) -> LinkState {
+        if let Covers::Bucket { bucket, .. } = &link.covers {
+            return self.link_state(cluster, &link.part(bucket));
+        }
         let report = self.links().reports().of_cluster(&link.name, link.created);
         let reported = report.map_or(0, |report| report.version).max(link.version);
         let current = report.filter(|report| report.declared == link.declared);
         let error = current.and_then(|report| report.source_error.as_ref().or(report.error.as_ref()));
         // A standby must be compared once another link is gone.
-        let removals = self.links().records().iter().filter(|record| record.link.is_none());
+        let removals = self.metadata().links().iter().filter(|record| record.link.is_none());
         let due_since = removals
             .map(|record| record.version)
             .max()
@@ -63,7 +66,7 @@ impl Catalog {
     /// `None` if something else writes to the bucket, or the source follows it.
     pub(crate) fn equal_as(&self, link: &BucketLink, progress: &LinkProgress) -> Option<u64> {
         let others = self.links().removed_from(&link.bucket);
-        let records = others.filter_map(|other| self.links().records().get(&other.name));
+        let records = others.filter_map(|other| self.metadata().links().get(&other.name));
         // A name that is in use again was free before that.
         let removals = records.map(|record| record.link.as_ref().map_or(record.version, |_| record.created));
         (self.is_sole_standby(link) && !progress.source.follows_back).then(|| removals.fold(link.declared, u64::max))

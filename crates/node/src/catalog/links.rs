@@ -9,33 +9,61 @@ use annulus_coordinator::{Covers, Failure, Link, LinkName, LinkRole, LinkTimes};
 use annulus_metadata::Table;
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{ClusterProgress, LinkProgress, LinkRecord};
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::Bucket;
 use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
-use crate::catalog::link_reports::{LinkReports, is_of_live_link};
+use crate::catalog::link_reports::LinkReports;
 use crate::stored::{Lookup, Named, OpenError};
 
-/// A link as it concerns one bucket. That of a link for all buckets is called a *part*.
+/// A link that is not removed. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct BucketLink {
+pub(crate) struct DeclaredLink {
     pub(crate) name: LinkName,
     /// See [`LinkRecord::version`].
     pub(crate) version: u64,
-    /// See [`LinkRecord::by`].
-    pub(crate) by: NodeId,
     /// See [`LinkRecord::created`].
     pub(crate) created: u64,
-    pub(crate) bucket: Bucket,
-    pub(crate) source_bucket: Bucket,
     link: Arc<Link>,
 }
 
-impl Deref for BucketLink {
+impl Deref for DeclaredLink {
     type Target = Link;
 
     fn deref(&self) -> &Link {
         &self.link
+    }
+}
+
+impl DeclaredLink {
+    /// The link as it concerns one of its buckets.
+    pub(crate) fn part(&self, bucket: &Bucket) -> BucketLink {
+        let (covered, source_bucket) = match &self.covers {
+            Covers::Bucket { bucket, source_bucket } => (bucket, source_bucket),
+            Covers::Cluster => (bucket, bucket),
+        };
+        debug_assert_eq!(covered, bucket, "a link writes only to its own bucket");
+        BucketLink {
+            whole: self.clone(),
+            bucket: bucket.clone(),
+            source_bucket: source_bucket.clone(),
+        }
+    }
+}
+
+/// A link as it concerns one bucket. That of a link for all buckets is called a *part*. There is one for each [`LinkProgress`].
+#[derive(Clone, Debug)]
+pub(crate) struct BucketLink {
+    whole: DeclaredLink,
+    pub(crate) bucket: Bucket,
+    pub(crate) source_bucket: Bucket,
+}
+
+impl Deref for BucketLink {
+    type Target = DeclaredLink;
+
+    fn deref(&self) -> &DeclaredLink {
+        &self.whole
     }
 }
 
@@ -45,109 +73,62 @@ impl BucketLink {
     }
 }
 
-/// A link for all buckets. It has a part for each bucket that has a [`LinkProgress`].
-#[derive(Clone, Debug)]
-pub(crate) struct ClusterLink {
-    pub(crate) name: LinkName,
-    /// See [`LinkRecord::version`].
-    pub(crate) version: u64,
-    /// See [`LinkRecord::by`].
-    pub(crate) by: NodeId,
-    /// See [`LinkRecord::created`].
-    pub(crate) created: u64,
-    link: Arc<Link>,
-}
-
-impl Deref for ClusterLink {
-    type Target = Link;
-
-    fn deref(&self) -> &Link {
-        &self.link
-    }
-}
-
-impl ClusterLink {
-    pub(crate) fn part(&self, bucket: &Bucket) -> BucketLink {
-        BucketLink {
-            name: self.name.clone(),
-            version: self.version,
-            by: self.by,
-            created: self.created,
-            bucket: bucket.clone(),
-            source_bucket: bucket.clone(),
-            link: Arc::clone(&self.link),
-        }
-    }
-}
-
+/// The links of the metadata, arranged for requests, and their reports.
 #[derive(Debug, Default)]
 pub(crate) struct KnownLinks {
-    /// A copy of those in the metadata.
-    records: Table<LinkRecord>,
-    reports: LinkReports,
-    /// Derived from both.
+    by_name: BTreeMap<LinkName, DeclaredLink>,
     by_bucket: BTreeMap<Bucket, Vec<BucketLink>>,
-    /// Derived from the records.
-    for_all: Vec<ClusterLink>,
+    for_all: Vec<DeclaredLink>,
+    version: u64,
+    reports: LinkReports,
 }
 
 impl KnownLinks {
     pub(super) fn load(get: Lookup<'_>, records: &Table<LinkRecord>) -> Result<KnownLinks, OpenError> {
         let mut known = KnownLinks {
-            records: records.clone(),
             reports: LinkReports::load(get)?,
             ..KnownLinks::default()
         };
-        known.derive();
+        known.set_records(records);
         Ok(known)
     }
 
     pub(super) fn set_records(&mut self, records: &Table<LinkRecord>) {
-        self.records = records.clone();
-        self.derive();
+        let declared = records.iter().filter_map(|record| {
+            Some(DeclaredLink {
+                name: record.name.clone(),
+                version: record.version,
+                created: record.created,
+                link: Arc::new(record.link.clone()?),
+            })
+        });
+        self.by_name = declared.map(|link| (link.name.clone(), link)).gather();
+        self.for_all = self
+            .all()
+            .filter(|link| link.covers == Covers::Cluster)
+            .cloned()
+            .collect();
+        self.version = records.iter().map(|record| record.version).max().unwrap_or(0);
+        self.arrange_by_bucket();
     }
 
-    /// Call this when a record has changed, or a link has reported on a further bucket.
-    fn derive(&mut self) {
-        let mut by_bucket = BTreeMap::<Bucket, Vec<BucketLink>>::new();
-        self.for_all.clear();
-        for record in self.records.iter() {
-            let Some(link) = record.link.clone().map(Arc::new) else {
-                continue;
+    /// Call this when a link has changed, or has reported on a further bucket.
+    fn arrange_by_bucket(&mut self) {
+        self.by_bucket.clear();
+        for link in self.by_name.values() {
+            let add = |bucket: &Bucket| {
+                self.by_bucket
+                    .entry(bucket.clone())
+                    .or_default()
+                    .push(link.part(bucket))
             };
-            let (name, version, by, created) = (record.name.clone(), record.version, record.by, record.created);
-            let mut add = |link: BucketLink| by_bucket.entry(link.bucket.clone()).or_default().push(link);
-            match link.covers.clone() {
-                Covers::Bucket { bucket, source_bucket } => add(BucketLink {
-                    name,
-                    version,
-                    by,
-                    created,
-                    bucket,
-                    source_bucket,
-                    link,
-                }),
-                Covers::Cluster => {
-                    let whole = ClusterLink {
-                        name,
-                        version,
-                        by,
-                        created,
-                        link,
-                    };
-                    self.reports
-                        .buckets_of(&whole.name, created)
-                        .for_each(|bucket| add(whole.part(bucket)));
-                    self.for_all.push(whole);
-                }
+            match &link.covers {
+                Covers::Bucket { bucket, .. } => [bucket].into_iter().for_each(add),
+                Covers::Cluster => self.reports.buckets_of(&link.name, link.created).for_each(add),
             }
         }
-        self.by_bucket = by_bucket;
-        self.reports.forget_oldest(&self.records);
-    }
-
-    pub(crate) fn records(&self) -> &Table<LinkRecord> {
-        &self.records
+        self.reports
+            .forget_oldest(|report| is_of_removed_link(&self.by_name, report));
     }
 
     pub(crate) fn reports(&self) -> &LinkReports {
@@ -156,16 +137,20 @@ impl KnownLinks {
 
     /// The version of the last change of any link.
     pub(crate) fn version(&self) -> u64 {
-        self.records.iter().map(|record| record.version).max().unwrap_or(0)
+        self.version
     }
 
     pub(crate) fn has_had_any(&self) -> bool {
-        self.records.names() > 0
+        self.version > 0
     }
 
-    pub(crate) fn link(&self, name: &LinkName) -> Option<(&LinkRecord, &Link)> {
-        let record = self.records.get(name)?;
-        Some((record, record.link.as_ref()?))
+    pub(crate) fn link(&self, name: &LinkName) -> Option<&DeclaredLink> {
+        self.by_name.get(name)
+    }
+
+    /// In the order of their names.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &DeclaredLink> {
+        self.by_name.values()
     }
 
     /// Every link for one bucket, and every part.
@@ -179,15 +164,10 @@ impl KnownLinks {
 
     /// The links for one bucket each.
     pub(crate) fn single(&self) -> impl Iterator<Item = &BucketLink> {
-        self.records
-            .iter()
-            .filter_map(|record| match &record.link.as_ref()?.covers {
-                Covers::Bucket { bucket, .. } => self.of_bucket(bucket).find(|link| link.name == record.name),
-                Covers::Cluster => None,
-            })
+        self.of_buckets().filter(|link| !link.is_part())
     }
 
-    pub(crate) fn for_all(&self) -> &[ClusterLink] {
+    pub(crate) fn for_all(&self) -> &[DeclaredLink] {
         &self.for_all
     }
 
@@ -221,7 +201,7 @@ impl KnownLinks {
     /// The last progress of each link that a bucket no longer has.
     pub(crate) fn removed_from<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
         self.positions_so_far(bucket)
-            .filter(|progress| !is_of_live_link(&self.records, progress))
+            .filter(|progress| is_of_removed_link(&self.by_name, progress))
     }
 
     /// For each other origin, the time up to which the bucket has got all of its writes and deletes, by any link that it has had.
@@ -298,11 +278,17 @@ impl KnownLinks {
     }
 }
 
+fn is_of_removed_link(links: &BTreeMap<LinkName, DeclaredLink>, report: &LinkProgress) -> bool {
+    links
+        .get(&report.name)
+        .is_none_or(|link| link.created != report.created)
+}
+
 impl Catalog {
     /// Keeps the later report of each link and bucket.
     pub(crate) fn merge_link_progress(&mut self, reports: Vec<LinkProgress>, now: Instant) {
         if self.links.reports.merge(reports, now) {
-            self.links.derive();
+            self.links.arrange_by_bucket();
         }
     }
 

@@ -12,7 +12,7 @@ use annulus_protocol::{LinkProgress, StandbyLink};
 use annulus_ring::Bucket;
 
 use crate::catalog::origins::{origins_in, source_origins};
-use crate::catalog::{BucketLink, Catalog, ClusterLink};
+use crate::catalog::{BucketLink, Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 
 impl Catalog {
@@ -38,7 +38,7 @@ impl Catalog {
     fn shown_cluster_link(
         &self,
         cluster: &Cluster,
-        link: &ClusterLink,
+        link: &DeclaredLink,
         leads_back: impl Fn(&str) -> bool,
     ) -> SourceLink {
         let report = self.links().reports().of_cluster(&link.name, link.created);
@@ -58,7 +58,7 @@ impl Catalog {
     }
 
     /// A part is compared by itself, and can wait for the standby link of its bucket while the whole link runs.
-    fn shown_part(&self, cluster: &Cluster, link: &ClusterLink, bucket: &Bucket, asker: Origin) -> SourceLink {
+    fn shown_part(&self, cluster: &Cluster, link: &DeclaredLink, bucket: &Bucket, asker: Origin) -> SourceLink {
         let is_asker = |source: &str| origins_in(Some(source), bucket).any(|origin| origin == asker);
         let (whole, part) = (self.shown_cluster_link(cluster, link, is_asker), link.part(bucket));
         let progress = self.links().progress_of(&part);

@@ -14,15 +14,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{ChangesRequest, Link, LinkCounts, LinkName, Reply, SourceAnswer, SourceRequest};
+use annulus_coordinator::{ChangesRequest, Covers, Link, LinkCounts, LinkName, Reply, SourceAnswer, SourceRequest};
 use annulus_ring::{Bucket, NodeId, Topology};
-use annulus_sorting::Gather as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::cluster_runner::ClusterRunner;
 use self::runner::Runner;
 use self::source::url_of;
-use crate::catalog::{BucketLink, ClusterLink};
+use crate::catalog::DeclaredLink;
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::gossiped::store_due_reports;
@@ -61,9 +60,20 @@ impl Tools<'_> {
 }
 
 /// What the runners of both kinds of links react to.
-trait Runs {
-    /// The version of the link's record, and the node that has written it. A change of either starts another runner.
-    fn version(&self) -> (u64, NodeId);
+trait Runs: std::fmt::Debug {
+    /// Its link, as it was at the start. A change of the link starts another runner.
+    fn declared(&self) -> &DeclaredLink;
+
+    /// Whether a change of the link must wait for the page that is being merged. The next runner would copy that page again, and doubt the
+    /// deletes of values that this one has brought. A change of what may be merged does not wait.
+    fn must_finish_page(&self, _changed: &DeclaredLink) -> bool {
+        false
+    }
+
+    fn next_deadline(&self) -> Option<Instant>;
+
+    /// The bucket for which it has made this call.
+    fn bucket_of_call(&self, number: u64) -> Option<&Bucket>;
 
     fn has_called(&self, number: u64) -> bool;
 
@@ -86,9 +96,8 @@ trait Runs {
 /// The links that this node runs.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    runners: BTreeMap<LinkName, Runner>,
-    cluster_runners: BTreeMap<LinkName, ClusterRunner>,
-    /// Whether a runner [finishes its page](Runner::must_finish_page) although its link has changed.
+    runners: BTreeMap<LinkName, Box<dyn Runs>>,
+    /// Whether a runner [finishes its page](Runs::must_finish_page) although its link has changed.
     has_outdated_runner: bool,
     /// The number of the last call to a source, or request to this cluster.
     last_number: u64,
@@ -100,10 +109,7 @@ pub(crate) struct Links {
 
 impl Links {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let single = self.runners.values().filter_map(Runner::paused_until);
-        single
-            .chain(self.cluster_runners.values().filter_map(ClusterRunner::next_deadline))
-            .min()
+        self.runners.values().filter_map(|runner| runner.next_deadline()).min()
     }
 
     /// Starts and stops runners, and lets each one report.
@@ -122,9 +128,7 @@ impl Links {
 
     /// The bucket of the link that has made this call.
     pub(crate) fn bucket_of_call(&self, number: u64) -> Option<&Bucket> {
-        let parts = self.cluster_runners.values().flat_map(ClusterRunner::busy_parts);
-        let mut runners = self.runners.values().chain(parts);
-        runners.find(|runner| runner.has_called(number)).map(Runner::bucket)
+        self.runners.values().find_map(|runner| runner.bucket_of_call(number))
     }
 
     /// A source has answered a call, or the call has failed.
@@ -163,38 +167,29 @@ impl Links {
 
     /// Starts the runners of the links that this node should run, and stops the others.
     pub(super) fn assign(&mut self, control: &mut Control<'_>) {
-        let is_mine = |name: &LinkName| runner_of(control.cluster, control.store, name) == Some(control.cluster.me());
-        let links = control.catalog.links();
-        let single: Vec<BucketLink> = links.single().filter(|link| is_mine(&link.name)).cloned().collect();
-        let for_all: Vec<ClusterLink> = links
-            .for_all()
-            .iter()
-            .filter(|link| is_mine(&link.name))
-            .cloned()
-            .collect();
-        let version_to_run = |link: &BucketLink| {
-            let finishing = self
-                .runners
-                .get(&link.name)
-                .filter(|runner| runner.must_finish_page(link));
-            finishing.map_or((link.version, link.by), Runs::version)
+        let is_mine =
+            |link: &&DeclaredLink| runner_of(control.cluster, control.store, &link.name) == Some(control.cluster.me());
+        let mine: Vec<DeclaredLink> = control.catalog.links().all().filter(is_mine).cloned().collect();
+        let must_stop = |name: &LinkName, runner: &mut Box<dyn Runs>| {
+            let link = mine.iter().find(|link| link.name == *name);
+            link.is_none_or(|link| link.version != runner.declared().version && !runner.must_finish_page(link))
         };
-        self.has_outdated_runner = single
-            .iter()
-            .any(|link| version_to_run(link) != (link.version, link.by));
-        let versions = single.iter().map(|link| (&link.name, version_to_run(link)));
-        let versions: BTreeMap<&LinkName, (u64, NodeId)> = versions
-            .chain(for_all.iter().map(|link| (&link.name, (link.version, link.by))))
-            .gather();
-        stop_others(&mut self.runners, control, &versions);
-        stop_others(&mut self.cluster_runners, control, &versions);
-        for link in single {
-            let entry = self.runners.entry(link.name.clone());
-            entry.or_insert_with(|| Runner::start(control.cluster, control.catalog, link));
+        for (_, mut runner) in self.runners.extract_if(.., must_stop) {
+            runner.stop(control);
         }
-        for link in for_all {
-            let entry = self.cluster_runners.entry(link.name.clone());
-            entry.or_insert_with(|| ClusterRunner::start(control.cluster, control.catalog, link));
+        self.has_outdated_runner = false;
+        for link in mine {
+            let runner = self
+                .runners
+                .entry(link.name.clone())
+                .or_insert_with(|| match &link.covers {
+                    Covers::Bucket { bucket, .. } => {
+                        Box::new(Runner::start(control.cluster, control.catalog, link.part(bucket)))
+                    }
+                    Covers::Cluster => Box::new(ClusterRunner::start(control.cluster, control.catalog, link.clone())),
+                });
+            debug_assert_eq!(runner.declared().role, link.role, "no runner outlasts a promotion");
+            self.has_outdated_runner |= runner.declared().version != link.version;
         }
     }
 
@@ -205,21 +200,9 @@ impl Links {
             for_feeds: &mut self.for_feeds,
             counts: &mut self.counts,
         };
-        self.runners.values_mut().for_each(|runner| act(runner, &mut tools));
-        self.cluster_runners
+        self.runners
             .values_mut()
-            .for_each(|runner| act(runner, &mut tools));
-    }
-}
-
-/// Stops the runners that are not for these versions of their links.
-fn stop_others(
-    runners: &mut BTreeMap<LinkName, impl Runs>,
-    control: &mut Control<'_>,
-    versions: &BTreeMap<&LinkName, (u64, NodeId)>,
-) {
-    for (_, mut runner) in runners.extract_if(.., |name, runner| versions.get(name) != Some(&runner.version())) {
-        runner.stop(control);
+            .for_each(|runner| act(&mut **runner, &mut tools));
     }
 }
 

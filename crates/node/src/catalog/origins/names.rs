@@ -24,10 +24,12 @@ pub(crate) fn consumer_name(cluster: &str, bucket: &Bucket, link: &LinkName) -> 
 /// The same for one bucket of a link for all buckets. Among thousands of buckets, two may have the same prefix.
 pub(crate) fn part_consumer_name(cluster: &str, bucket: &Bucket, link: &LinkName) -> ConsumerName {
     let rest_of_hash = xxh3_64(bucket.as_str().as_bytes()) >> 32;
-    named(
+    let name = named(
         consumer_prefix(cluster, bucket) + PART_MARK,
         &format!("{rest_of_hash:08x}-{link}"),
-    )
+    );
+    debug_assert!(is_part_consumer(name.as_str()), "a shortened name keeps its mark");
+    name
 }
 
 /// Whether [`part_consumer_name`] has made this name.

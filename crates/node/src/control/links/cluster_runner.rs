@@ -18,17 +18,16 @@ use annulus_coordinator::{
 };
 use annulus_metadata::Table;
 use annulus_protocol::ClusterProgress;
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::Bucket;
 
 use self::accounts::CopiedAccounts;
 use self::declarations::{Declarations, Rule};
 use self::parts::{KnownSource, Parts};
-use crate::catalog::{Catalog, ClusterLink};
+use crate::catalog::{Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::changes;
 use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
-use crate::control::links::runner::Runner;
 use crate::control::links::source::{check_identity, pause_after, takeover_pause, url_of};
 use crate::control::links::{Runs, Tools};
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -40,7 +39,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct ClusterRunner {
-    link: ClusterLink,
+    link: DeclaredLink,
     progress: ClusterProgress,
     reported_at: Instant,
     /// When the parts were last summed up, if all of them were resting then.
@@ -85,7 +84,7 @@ enum OwnBuckets {
 }
 
 impl ClusterRunner {
-    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: ClusterLink) -> ClusterRunner {
+    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: DeclaredLink) -> ClusterRunner {
         let until = cluster.now() + takeover_pause(cluster, link.version);
         ClusterRunner {
             progress: ClusterProgress {
@@ -102,7 +101,7 @@ impl ClusterRunner {
             is_answering: false,
             mark: Mark::default(),
             agreed: None,
-            circumstances: (0, catalog.links().records().fingerprint()),
+            circumstances: (0, catalog.metadata().links().fingerprint()),
             own_buckets: OwnBuckets::Unknown,
             arriving: BTreeSet::new(),
             declarations: Declarations::new(link.role),
@@ -112,19 +111,6 @@ impl ClusterRunner {
             lacks_consumers: false,
             link,
         }
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let poll = match self.step {
-            Step::Paused { until } => Some(until),
-            Step::Asking { .. } => None,
-        };
-        let turn = self.parts.next_turn().filter(|_| self.is_answering);
-        [poll, turn, self.parts.next_resumption()].into_iter().flatten().min()
-    }
-
-    pub(super) fn busy_parts(&self) -> impl Iterator<Item = &Runner> {
-        self.parts.busy()
     }
 
     /// The order that is not finished.
@@ -253,6 +239,13 @@ impl ClusterRunner {
     }
 
     fn on_inventory(&mut self, tools: &mut Tools<'_>, sent: Now, mut inventory: Inventory) -> Result<(), String> {
+        debug_assert!(
+            self.progress
+                .source_cluster
+                .as_ref()
+                .is_none_or(|known| *known == inventory.cluster),
+            "a link follows one cluster"
+        );
         if let Some(accounts) = inventory.accounts.filter(|_| self.link.accounts) {
             let accounts =
                 Table::decode(accounts).map_err(|error| format!("this version cannot read its accounts ({error})"));
@@ -285,7 +278,7 @@ impl ClusterRunner {
         }
         let circumstances = (
             control.store.losses().certain,
-            control.catalog.links().records().fingerprint(),
+            control.catalog.metadata().links().fingerprint(),
         );
         let is_as_before = std::mem::replace(&mut self.circumstances, circumstances) == circumstances;
         for bucket in inventory.changed.iter().flatten() {
@@ -348,8 +341,21 @@ impl ClusterRunner {
 }
 
 impl Runs for ClusterRunner {
-    fn version(&self) -> (u64, NodeId) {
-        (self.link.version, self.link.by)
+    fn declared(&self) -> &DeclaredLink {
+        &self.link
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let poll = match self.step {
+            Step::Paused { until } => Some(until),
+            Step::Asking { .. } => None,
+        };
+        let turn = self.parts.next_turn().filter(|_| self.is_answering);
+        [poll, turn, self.parts.next_resumption()].into_iter().flatten().min()
+    }
+
+    fn bucket_of_call(&self, call: u64) -> Option<&Bucket> {
+        self.parts.busy().find_map(|part| part.bucket_of_call(call))
     }
 
     fn has_called(&self, call: u64) -> bool {

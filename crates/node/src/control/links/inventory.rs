@@ -123,6 +123,13 @@ pub(crate) fn on_changed_listed(control: &mut Control<'_>, request: TaskId, from
 }
 
 fn advance(control: &mut Control<'_>, task: Box<Task<InventoryWork>>) {
+    debug_assert!(
+        task.work
+            .waiting
+            .iter()
+            .all(|node| !task.work.answers.contains_key(node)),
+        "each node answers once"
+    );
     if task.work.waiting.is_empty() {
         answer(control, *task);
     } else {
@@ -204,15 +211,8 @@ pub(crate) fn with_listing(
 fn circumstances(control: &Control<'_>) -> u64 {
     let (cluster, catalog) = (&*control.cluster, &*control.catalog);
     let (links, losses) = (catalog.links(), control.store.losses());
-    let single = links.single().map(|link| catalog.link_state(cluster, link));
-    let for_all = links
-        .for_all()
-        .iter()
-        .map(|link| catalog.cluster_link_state(cluster, link));
-    let following = single
-        .chain(for_all)
-        .filter(|state| *state == LinkState::Following)
-        .count();
+    let states = links.all().map(|link| catalog.state_of_whole(cluster, link));
+    let following = states.filter(|state| *state == LinkState::Following).count();
     let answered = catalog
         .shown_cluster_links(cluster, |_| true)
         .filter(|link| link.leads_back)
@@ -221,7 +221,7 @@ fn circumstances(control: &Control<'_>) -> u64 {
         cluster.epoch(),
         losses.last,
         losses.hidden,
-        links.records().fingerprint(),
+        catalog.metadata().links().fingerprint(),
         following as u64,
         answered as u64,
     ];

@@ -8,8 +8,8 @@ use annulus_coordinator::{
 use annulus_metadata::Update;
 use annulus_protocol::{LinkProgress, LinkRecord};
 
-use crate::catalog::Catalog;
 use crate::catalog::origins::consumer_name;
+use crate::catalog::{Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::changes::{self, News, Next, Wish};
@@ -51,14 +51,14 @@ impl Wish for LinkWish {
             let unreached = control.cluster.names_outside(&stored);
             return Ok(Next::Answer(Answer::Unlinked { was_gone, unreached }));
         }
-        self.before = control.catalog.links().link(name).map(|(_, link)| link.clone());
+        self.before = control.catalog.links().link(name).map(|link| Link::clone(link));
         // The client may have missed the first answer, or wants to know whether all nodes have heard by now.
         if removes && self.before.is_none() {
             return Ok(Next::Propose(Vec::new()));
         }
         let version = control
             .store
-            .next_version(control.cluster, control.catalog.links().records().get(name));
+            .next_version(control.cluster, control.catalog.metadata().links().get(name));
         let record = self.change.next_record(control, name.clone(), version)?;
         Ok(Next::Propose(vec![Update::Link(Box::new(record))]))
     }
@@ -69,30 +69,27 @@ impl LinkChange {
     fn next_record(&self, control: &Control<'_>, name: LinkName, version: u64) -> Result<LinkRecord, Failure> {
         let (cluster, catalog) = (&*control.cluster, &*control.catalog);
         let existing = catalog.links().link(&name);
-        let mut link = match self {
+        let link = match self {
             LinkChange::Put(spec) => Some(put_link(control, &name, spec.clone(), version)?),
             LinkChange::Promote => {
-                let link = existing_link(catalog, &name)?.1;
-                Some(with_role(link.clone(), promoted(link.role)))
+                let link = existing_link(catalog, &name)?;
+                Some(with_role(Link::clone(link), promoted(link.role)))
             }
             LinkChange::Order(task) => {
-                let link = existing_link(catalog, &name)?.1.clone();
+                let link = Link::clone(existing_link(catalog, &name)?);
                 check_order(control, &name, *task)?;
                 let order = Some(LinkOrder { version, task: *task });
                 Some(Link { order, ..link })
             }
             LinkChange::Remove => None,
         };
-        if let Some(link) = &mut link {
-            link.role_since = match existing {
-                Some((known, before)) if before.role == link.role => known.role_since(),
-                _ => version,
-            };
-        }
-        let created = match (existing, &link) {
-            (Some((known, _)), Some(_)) => known.created,
-            _ => version,
-        };
+        debug_assert!(
+            existing.is_none_or(|known| known.version < version),
+            "runners and orders are told apart by versions"
+        );
+        let created = existing
+            .filter(|_| link.is_some())
+            .map_or(version, |known| known.created);
         Ok(LinkRecord {
             name,
             version,
@@ -126,12 +123,12 @@ pub(crate) fn on_link_request(control: &mut Control<'_>, requester: Requester, r
 }
 
 fn read_link(control: &Control<'_>, name: &LinkName) -> Reply {
-    let view = link_view(control.cluster, control.catalog, control.store, name);
-    let view = view.ok_or_else(|| Failure::NoSuchLink { name: name.to_string() })?;
+    let link = existing_link(control.catalog, name)?;
+    let view = link_view(control.cluster, control.catalog, control.store, link);
     Ok(Answer::Link(Box::new(view)))
 }
 
-fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<(&'a LinkRecord, &'a Link), Failure> {
+fn existing_link<'a>(catalog: &'a Catalog, name: &LinkName) -> Result<&'a DeclaredLink, Failure> {
     catalog
         .links()
         .link(name)
@@ -159,7 +156,7 @@ fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u6
         order: None,
     };
     match control.catalog.links().link(name) {
-        Some((_, known)) if known.covers != link.covers => {
+        Some(known) if known.covers != link.covers => {
             let parameter = if known.covers.bucket() == link.covers.bucket() {
                 "source_bucket"
             } else {
@@ -174,7 +171,7 @@ fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u6
             let detail = format!("link {name} {follows}; remove it first, or choose another name");
             return Err(Failure::Invalid { parameter, detail });
         }
-        Some((_, known)) => {
+        Some(known) => {
             (link.role, link.order) = (known.role, known.order);
             link.accounts = spec.accounts.unwrap_or(known.accounts);
             link.trusts_imports = spec.trusts_imports.unwrap_or(known.trusts_imports);
@@ -186,7 +183,7 @@ fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u6
                 new.token = new.token.take().or(old.token);
             }
         }
-        None if control.catalog.links().records().live() >= MAX_LINKS => {
+        None if control.catalog.links().all().count() >= MAX_LINKS => {
             let detail = format!("there are {MAX_LINKS} links, which is the limit; remove one that is not needed");
             return Err(Failure::LimitReached { detail });
         }
@@ -203,11 +200,7 @@ fn put_link(control: &Control<'_>, name: &LinkName, spec: LinkSpec, declared: u6
 
 /// See [`Link::standby_since`].
 fn standby_since(catalog: &Catalog, covers: &Covers) -> Option<u64> {
-    let links = catalog
-        .links()
-        .records()
-        .iter()
-        .filter_map(|record| record.link.as_ref());
+    let links = catalog.links().all();
     let covering = links.filter(|link| link.covers == Covers::Cluster || link.covers.bucket() == covers.bucket());
     covering.filter_map(|link| link.standby_since).min()
 }

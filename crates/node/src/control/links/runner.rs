@@ -15,7 +15,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::{Failure, LinkCounts, Reply, SourceAnswer};
 use annulus_protocol::{KnownSource, LinkChecks, LinkPosition, LinkProgress, SourceRole};
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::Bucket;
 
 use self::applying::Applying;
 use self::asking::Question;
@@ -25,12 +25,11 @@ pub(super) use self::report::publish_all;
 pub(super) use self::turns::Turn;
 use self::turns::Turns;
 use crate::catalog::link_state::access_hash;
-use crate::catalog::{BucketLink, Catalog};
+use crate::catalog::{BucketLink, Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
-use crate::control::links::source::{FIRST_PAUSE, pause_after, takeover_pause, url_of};
+use crate::control::links::source::{FIRST_PAUSE, pause_after, set_error, takeover_pause, url_of};
 use crate::control::links::{Runs, Tools};
-use crate::io::Severity;
 
 /// Failures in this cluster are common while nodes restart. They are reported after so many in a row.
 const TOLERATED: u32 = 4;
@@ -133,6 +132,10 @@ impl Runner {
             source: KnownSource::default(),
             is_part: link.is_part(),
         });
+        debug_assert_eq!(
+            progress.source_bucket, link.source_bucket,
+            "a position belongs to one bucket of the source"
+        );
         // Another address may lead to the source for the first time, after a backup has stood in for it.
         let has_consumer = progress.access_hash == access_hash(&link)
             && progress.position.token().is_some()
@@ -178,13 +181,6 @@ impl Runner {
 
     pub(super) fn progress(&self) -> &LinkProgress {
         &self.progress
-    }
-
-    pub(super) fn paused_until(&self) -> Option<Instant> {
-        match self.step {
-            Step::Paused { until, .. } => Some(until),
-            _ => None,
-        }
     }
 
     pub(super) fn bucket(&self) -> &Bucket {
@@ -269,7 +265,7 @@ impl Runner {
 
     /// How the log names the link.
     fn title(&self) -> String {
-        let BucketLink { name, bucket, .. } = &self.link;
+        let (name, bucket) = (&self.link.name, &self.link.bucket);
         if self.link.is_part() {
             format!("{name}, in bucket {bucket},")
         } else {
@@ -278,24 +274,19 @@ impl Runner {
     }
 
     fn set_error(&mut self, control: &mut Control<'_>, error: Option<String>) {
-        match (&self.progress.error, &error) {
-            (None, Some(error)) => control.outbox.log(
-                Severity::Warn,
-                format!("Link {} is failing, and keeps trying: {error}.", self.title()),
-            ),
-            (Some(_), None) => control
-                .outbox
-                .log(Severity::Info, format!("Link {} works again.", self.title())),
-            _ => return self.progress.error = error,
+        if set_error(control.outbox, &self.title(), &mut self.progress.error, error) {
+            self.publish(control);
         }
-        self.progress.error = error;
-        self.publish(control);
+    }
+}
+
+impl Runs for Runner {
+    fn declared(&self) -> &DeclaredLink {
+        &self.link
     }
 
-    /// Whether a change of the link must wait for the page that is being merged. The next runner would copy that page again, and doubt the
-    /// deletes of values that this one has brought. A change of what may be merged does not wait.
-    pub(super) fn must_finish_page(&self, changed: &BucketLink) -> bool {
-        let rules = |link: &BucketLink| (link.created, link.role, link.trusts_imports);
+    fn must_finish_page(&self, changed: &DeclaredLink) -> bool {
+        let rules = |link: &DeclaredLink| (link.created, link.role, link.trusts_imports);
         let checks = &self.progress.checks;
         matches!(self.step, Step::Applying(_))
             && checks.is_doubted
@@ -303,11 +294,16 @@ impl Runner {
             && self.task().is_none()
             && rules(&self.link) == rules(changed)
     }
-}
 
-impl Runs for Runner {
-    fn version(&self) -> (u64, NodeId) {
-        (self.link.version, self.link.by)
+    fn next_deadline(&self) -> Option<Instant> {
+        match self.step {
+            Step::Paused { until, .. } => Some(until),
+            _ => None,
+        }
+    }
+
+    fn bucket_of_call(&self, call: u64) -> Option<&Bucket> {
+        self.has_called(call).then_some(self.bucket())
     }
 
     fn has_called(&self, call: u64) -> bool {

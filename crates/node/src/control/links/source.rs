@@ -7,6 +7,8 @@ use annulus_coordinator::Link;
 use crate::catalog::wall_ms_of;
 use crate::cluster::Cluster;
 use crate::control::links::HEARTBEAT;
+use crate::io::Severity;
+use crate::outbox::Outbox;
 
 /// The pause after a failure. It doubles with each further one, up to [`HEARTBEAT`].
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -27,6 +29,20 @@ pub(super) fn pause_after(link: &Link, failures: u32) -> Duration {
 pub(super) fn takeover_pause(cluster: &Cluster, version: u64) -> Duration {
     let is_new = wall_ms_of(version) >= cluster.wall_millis().saturating_sub(1000);
     if is_new { Duration::ZERO } else { TAKEOVER }
+}
+
+/// Notes why a link is failing, or that it works. Returns whether it has changed from one to the other, and logs that.
+pub(super) fn set_error(outbox: &mut Outbox, link: &str, known: &mut Option<String>, error: Option<String>) -> bool {
+    let was_failing = std::mem::replace(known, error).is_some();
+    match (was_failing, known) {
+        (false, Some(error)) => outbox.log(
+            Severity::Warn,
+            format!("Link {link} is failing, and keeps trying: {error}."),
+        ),
+        (true, None) => outbox.log(Severity::Info, format!("Link {link} works again.")),
+        _ => return false,
+    }
+    true
 }
 
 /// Refuses a source with another ID than the `known` one, or with that of this cluster.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use annulus_causality::MAX_SKEW;
-use annulus_coordinator::{Covers, Link, LinkName, LinkRole, LinkState, LinkTask, LinkView};
+use annulus_coordinator::{Covers, Link, LinkRole, LinkState, LinkTask, LinkView};
 use annulus_protocol::{ClusterProgress, LinkProgress, SourceRole};
 
 use crate::catalog::link_state::age_of;
-use crate::catalog::{Catalog, wall_ms_of};
+use crate::catalog::{Catalog, DeclaredLink, wall_ms_of};
 use crate::cluster::Cluster;
 use crate::control::links::{HEARTBEAT, runner_of};
 use crate::data::store::Store;
@@ -17,32 +17,21 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// All links, sorted by name.
 pub(crate) fn link_views(cluster: &Cluster, catalog: &Catalog, store: &Store) -> Vec<LinkView> {
-    let records = catalog.links().records().iter();
-    records
-        .filter_map(|record| link_view(cluster, catalog, store, &record.name))
-        .collect()
+    let links = catalog.links().all();
+    links.map(|link| link_view(cluster, catalog, store, link)).collect()
 }
 
-/// `None` if there is no such link.
-pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, name: &LinkName) -> Option<LinkView> {
-    let links = catalog.links();
-    let (record, link) = links.link(name)?;
-    let (state, report) = match &link.covers {
+pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, link: &DeclaredLink) -> LinkView {
+    let (links, name, state) = (catalog.links(), &link.name, catalog.state_of_whole(cluster, link));
+    let report = match &link.covers {
         Covers::Bucket { bucket, .. } => {
-            let link = links.of_bucket(bucket).find(|link| link.name == *name)?;
-            let report = links
-                .progress_of(link)
-                .map(|progress| summary(cluster, catalog, link, progress));
-            (catalog.link_state(cluster, link), report)
+            let progress = links.progress_of(&link.part(bucket));
+            progress.map(|progress| summary(cluster, catalog, link, progress))
         }
-        Covers::Cluster => {
-            let link = links.for_all().iter().find(|link| link.name == *name)?;
-            let report = links.reports().of_cluster(name, link.created).cloned();
-            (catalog.cluster_link_state(cluster, link), report)
-        }
+        Covers::Cluster => links.reports().of_cluster(name, link.created).cloned(),
     };
     let report = report.unwrap_or_default();
-    let unheard = age_of(cluster, report.current_at_ms.unwrap_or(wall_ms_of(record.created)));
+    let unheard = age_of(cluster, report.current_at_ms.unwrap_or(wall_ms_of(link.created)));
     // The source holds the next request until something changes.
     let is_waiting = state == LinkState::Following && unheard <= HEARTBEAT + GRACE;
     let task = link
@@ -55,7 +44,7 @@ pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, nam
     let source_takes_writes = report.source_cluster.is_some()
         && report.source_error.is_none()
         && (parts.is_empty() || parts.iter().any(takes_writes));
-    Some(LinkView {
+    LinkView {
         source_takes_writes,
         name: name.clone(),
         from: link.from.clone(),
@@ -80,7 +69,7 @@ pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, nam
         source_cluster: report.source_cluster,
         current_at_ms: report.current_at_ms,
         counts: report.counts,
-    })
+    }
 }
 
 /// What a view shows of a link for one bucket, in the form that a link for all buckets reports.
@@ -156,7 +145,7 @@ pub(super) fn link_warning(cluster: &Cluster, catalog: &Catalog, progress: &Link
 
 /// Says if both sides of a standby's link take writes, or neither does.
 pub(super) fn warning_about_writes(cluster: &Cluster, catalog: &Catalog, progress: &LinkProgress) -> Option<String> {
-    let (record, link) = catalog.links().link(&progress.name)?;
+    let link = catalog.links().link(&progress.name)?;
     let takes_writes = progress.is_source_promoted
         || (link.role == LinkRole::Promoted && progress.source.role == SourceRole::TakesWrites);
     if takes_writes && catalog.links().is_promoted(&progress.bucket) {
@@ -167,7 +156,7 @@ pub(super) fn warning_about_writes(cluster: &Cluster, catalog: &Catalog, progres
         ));
     }
     // During a switch, both sides are standbys for a moment.
-    let has_lasted = age_of(cluster, wall_ms_of(link.declared.max(record.created))) > HEARTBEAT + GRACE;
+    let has_lasted = age_of(cluster, wall_ms_of(link.declared.max(link.created))) > HEARTBEAT + GRACE;
     (link.role == LinkRole::Standby && progress.source.role == SourceRole::OwnStandby && has_lasted).then(|| {
         "neither side takes writes, because each is a standby of the other; run `annulus link switch` at the one that should".to_owned()
     })

@@ -11,7 +11,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::Bucket;
 use annulus_sorting::Gather as _;
 
-use crate::catalog::{Catalog, ClusterLink, default_config};
+use crate::catalog::{Catalog, DeclaredLink, default_config};
 use crate::control::Control;
 use crate::control::changes;
 use crate::control::declaring::{Asked, Copied, Declaring};
@@ -35,7 +35,7 @@ pub(super) enum Rule {
     IfLater,
     /// This cluster is a standby of the source, and of no other one.
     Always {
-        /// If the source takes writes: the [`ClusterLink::created`] of the link. Settings that were copied since then are not replaced by
+        /// If the source takes writes: the [`DeclaredLink::created`] of the link. Settings that were copied since then are not replaced by
         /// earlier ones, because such a source goes back only if it was restored.
         keeps_copies_since: Option<u64>,
         /// If the source has followed this cluster: when that ended, or when this one became its standby, whichever was first. The source may
@@ -45,7 +45,7 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    pub(super) fn of(catalog: &Catalog, link: &ClusterLink, source: &str, theirs: &[SourceLink]) -> Rule {
+    pub(super) fn of(catalog: &Catalog, link: &DeclaredLink, source: &str, theirs: &[SourceLink]) -> Rule {
         let follows = theirs.iter().any(|back| back.leads_back);
         let followed_until = follows.then_some(u64::MAX).or_else(|| catalog.followed_until(source));
         let is_source_our_standby = theirs.iter().any(|back| back.is_standby && back.leads_back);
@@ -250,6 +250,10 @@ impl Declarations {
             let number = tools.next_number();
             let mut declaring = Declaring::new(tools.control.cluster, bucket.clone(), asked);
             let only_marks = self.new_mark(&tools.control, &bucket).is_some();
+            debug_assert!(
+                only_marks || self.rule != Rule::Never,
+                "a standby's declarations never return to its source"
+            );
             declaring.copied = (!only_marks).then(|| Copied {
                 authored: self.theirs.get(&bucket).map_or(0, |listed| listed.authored),
                 replaced: tools.control.catalog.authored(&bucket),

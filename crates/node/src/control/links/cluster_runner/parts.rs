@@ -11,7 +11,7 @@ use annulus_coordinator::{Agreed, Confirmed};
 use annulus_protocol::{ClusterProgress, StandbyLink};
 use annulus_ring::Bucket;
 
-use crate::catalog::{ClusterLink, MAX_PARTS};
+use crate::catalog::{DeclaredLink, MAX_PARTS};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::links::runner::{Runner, Turn, publish_all};
@@ -142,7 +142,7 @@ impl Parts {
     }
 
     /// Takes over the parts on which other runners have reported.
-    pub(super) fn adopt(&mut self, control: &Control<'_>, link: &ClusterLink, whole: &ClusterProgress) {
+    pub(super) fn adopt(&mut self, control: &Control<'_>, link: &DeclaredLink, whole: &ClusterProgress) {
         let known = || {
             control
                 .catalog
@@ -159,7 +159,7 @@ impl Parts {
     pub(super) fn add(
         &mut self,
         control: &mut Control<'_>,
-        link: &ClusterLink,
+        link: &DeclaredLink,
         whole: &ClusterProgress,
         buckets: Vec<Bucket>,
     ) {
@@ -176,7 +176,7 @@ impl Parts {
         self.has_worked = true;
     }
 
-    fn insert(&mut self, control: &Control<'_>, link: &ClusterLink, whole: &ClusterProgress, bucket: &Bucket) {
+    fn insert(&mut self, control: &Control<'_>, link: &DeclaredLink, whole: &ClusterProgress, bucket: &Bucket) {
         if self.has(bucket) {
             return;
         }
@@ -296,11 +296,13 @@ impl Parts {
     pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, source: KnownSource) {
         let now = tools.control.cluster.now();
         while self.next_turn().is_some_and(|at| at <= now)
-            && let Some((_, bucket)) = self.queue.pop_first()
+            && let Some((at, bucket)) = self.queue.pop_first()
         {
             let Some(part) = self.all.get_mut(&bucket) else {
                 continue;
             };
+            debug_assert_eq!(part.due, Some(at), "a part has one place in the queue");
+            debug_assert!(!self.busy.contains(&bucket), "a part has one turn at a time");
             part.due = None;
             if part.is_left_out {
                 continue;
@@ -326,12 +328,12 @@ impl Parts {
 
     /// When a busy part goes on with the rest of its page.
     pub(super) fn next_resumption(&self) -> Option<Instant> {
-        self.busy().filter_map(Runner::paused_until).min()
+        self.busy().filter_map(Runner::next_deadline).min()
     }
 
     pub(super) fn resume(&mut self, tools: &mut Tools<'_>) {
         let now = tools.control.cluster.now();
-        let is_due = |part: &Runner| part.paused_until().is_some_and(|until| until <= now);
+        let is_due = |part: &Runner| part.next_deadline().is_some_and(|until| until <= now);
         for _ in 0..self.busy().filter(|part| is_due(part)).count() {
             self.with_busy(tools, is_due, Runner::resume_if_due);
         }
@@ -410,6 +412,7 @@ impl Parts {
 
     /// The positions that the next request tells the source.
     pub(super) fn confirmations(&mut self, now: Instant) -> Vec<(Bucket, Confirmed)> {
+        debug_assert!(self.confirming.is_empty(), "one request at a time tells positions");
         let (mut confirmed, mut bytes) = (Vec::new(), 0);
         if self.confirmed_at.is_some_and(|at| now < at + CONFIRM) {
             return confirmed;

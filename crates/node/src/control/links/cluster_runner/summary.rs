@@ -15,6 +15,7 @@ use crate::control::Control;
 use crate::control::gossiped::merge_cluster_progress;
 use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
+use crate::control::links::source::set_error;
 use crate::control::links::view::{link_warning, waits_for};
 use crate::io::Severity;
 use crate::wording::and;
@@ -70,21 +71,15 @@ impl ClusterRunner {
     }
 
     pub(super) fn set_source_error(&mut self, control: &mut Control<'_>, error: Option<String>) {
-        let name = &self.link.name;
-        let (severity, text) = match (
-            std::mem::replace(&mut self.progress.source_error, error),
-            &self.progress.source_error,
+        if set_error(
+            control.outbox,
+            self.link.name.as_str(),
+            &mut self.progress.source_error,
+            error,
         ) {
-            (None, Some(error)) => (
-                Severity::Warn,
-                format!("Link {name} is failing, and keeps trying: {error}."),
-            ),
-            (Some(_), None) => (Severity::Info, format!("Link {name} works again.")),
-            _ => return,
-        };
-        control.outbox.log(severity, text);
-        self.sum_up(control);
-        self.publish(control);
+            self.sum_up(control);
+            self.publish(control);
+        }
     }
 
     fn publish(&mut self, control: &mut Control<'_>) {

@@ -68,6 +68,11 @@ impl Runner {
         let (Ok(mut page), errand, sent) = (followed.page, question.errand, question.sent) else {
             return;
         };
+        debug_assert_eq!(
+            self.progress.source_cluster,
+            Some(followed.cluster),
+            "a link merges only what its own source sends"
+        );
         if errand == Errand::Follow {
             // The answer may have made a check due, and the keys of this page belong to it.
             self.plan_check(&mut tools.control);
@@ -191,6 +196,10 @@ impl Runner {
         }
         let mut options = self.options(cluster, catalog);
         if caution.keep.is_some() {
+            debug_assert!(
+                matches!(self.task(), Some(LinkTask::Repair(_))),
+                "only an operator resolves a difference"
+            );
             // No owner may keep a version that a repair drops, or miss one that it revives.
             (options.r, options.w) = (Some(Level::All), Some(Level::All));
         }
@@ -226,6 +235,7 @@ impl Runner {
 
     pub(super) fn on_merged(&mut self, tools: &mut Tools<'_>, mut page: Box<Applying>, number: u64, reply: Reply) {
         let merged = page.merging.remove(&number);
+        debug_assert!(merged.is_some(), "each merge is answered once");
         match reply {
             Ok(Answer::Merged(effect)) => {
                 self.repaired += u64::from(page.caution.keep.is_some() && effect != MergeEffect::Known);
@@ -258,6 +268,10 @@ impl Runner {
     }
 
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
+        debug_assert!(
+            page.waiting.is_empty() && page.merging.is_empty(),
+            "the position passes no key that is not stored"
+        );
         let was_doubted = self.progress.checks.is_doubted;
         match page.question.errand {
             Errand::Follow => self.move_position(&mut tools.control, page),

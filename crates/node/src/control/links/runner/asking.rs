@@ -183,6 +183,11 @@ impl Runner {
     }
 
     fn ask(&mut self, tools: &mut Tools<'_>, errand: Errand, since: Option<String>, held: HeldKeys) {
+        debug_assert!(held.keys.is_sorted(), "the source walks through the keys in order");
+        debug_assert!(
+            !self.link.is_part() || self.turns.last.is_some(),
+            "a part asks only in its turns"
+        );
         let receiver = match origin(
             tools.control.cluster,
             &self.link.bucket,

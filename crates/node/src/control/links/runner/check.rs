@@ -236,6 +236,10 @@ impl Check {
             let keys = due.keys.split_off(limit);
             self.suspects.push_front(Suspects { keys, ..due });
         }
+        debug_assert!(
+            !due.keys.is_empty() && due.keys.is_sorted(),
+            "a review names some keys, in order"
+        );
         self.suspects.push_front(due);
         self.suspects.front()
     }
@@ -255,6 +259,7 @@ impl Check {
         }
         let (mut open, mut certain, mut anew) = (Vec::new(), Vec::new(), Vec::new());
         for key in std::mem::take(&mut asked.keys) {
+            debug_assert!(self.standings.contains_key(&hash(&key)), "no suspect counts as cleared");
             let has_changed = self.standings.get(&hash(&key)) == Some(&Standing::Changed);
             match reviewed.refused.get(&key) {
                 None => _ = self.standings.remove(&hash(&key)),
@@ -305,6 +310,7 @@ impl Check {
     }
 
     fn count(&mut self, key: Key, why: Difference) {
+        debug_assert!(!self.is_different(&key), "a key is counted once");
         self.standings.insert(hash(&key), Standing::Different);
         self.has_unproven |= matches!(why, Difference::Uncountable | Difference::Unproven);
         self.tally.different += 1;

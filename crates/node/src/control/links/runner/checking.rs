@@ -27,6 +27,7 @@ impl Runner {
     }
 
     pub(super) fn finish_order(&mut self) {
+        debug_assert!(self.task().is_some(), "an order ends once");
         self.progress.checks.order = self.link.order.map_or(0, |order| order.version);
         self.progress.checks.hindrance = None;
     }
@@ -122,6 +123,10 @@ impl Runner {
             return;
         }
         if check.first.is_none() {
+            debug_assert_eq!(
+                check.tally.different, 0,
+                "only a check without a difference counts as passed"
+            );
             let basis = check.basis;
             checks.is_due = false;
             checks.basis = CheckBasis {

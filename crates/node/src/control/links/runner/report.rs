@@ -60,6 +60,7 @@ impl Runner {
 
     /// Stores the link's consumer at the source, unless such a call is in progress.
     pub(super) fn confirm(&mut self, tools: &mut Tools<'_>, token: String) {
+        debug_assert!(!self.link.is_part(), "the whole link tells the positions of its parts");
         let cluster = &*tools.control.cluster;
         let (None, Ok(formed)) = (self.confirming, cluster.formed()) else {
             return;

@@ -35,6 +35,7 @@ pub(super) struct Turns {
 
 impl Runner {
     pub(in crate::control::links) fn take_turn(&mut self, tools: &mut Tools<'_>, turn: Turn) {
+        debug_assert!(self.ready_at().is_some(), "a turn begins between two pages");
         if self.failures == 0 {
             self.address = turn.address;
         }
