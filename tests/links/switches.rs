@@ -316,15 +316,11 @@ fn a_stopped_link_does_not_follow_an_emptied_standby_that_is_used_for_a_third_cl
 
 #[test]
 fn a_link_goes_on_waiting_when_its_emptied_standby_gets_a_second_source() {
-    // A link for all buckets does not see its source's links for single ones.
-    for (bucket, why) in [
-        ("b", "it has other sources too"),
-        ("*", "if the source has other sources"),
-    ] {
+    for bucket in ["b", "*"] {
         let ((old, new), third) = (emptied_standby(bucket, bucket), Cluster::start(1));
         old.follow("other", "b", &third, json!({"standby": true}));
         old.await_following("move");
-        assert_still_waits(&old, &new, why);
+        assert_still_waits(&old, &new, "if the source has other sources");
         old.command("link remove other");
         old.command("link repair move --keep source --yes");
         new.await_following("move");
@@ -333,25 +329,22 @@ fn a_link_goes_on_waiting_when_its_emptied_standby_gets_a_second_source() {
 }
 
 #[test]
-fn a_new_link_waits_for_a_hub_that_was_emptied_before_its_first_link() {
-    for bucket in ["b", "*"] {
-        let [hub, primary, third] = [(); 3].map(|()| Cluster::start(1));
-        hub.write("b/k", "v");
-        third.write("b/other", "v");
-        primary.follow("move", "b", &hub, json!({}));
-        primary.await_value("b/k", Some("v"));
-        primary.await_following("move");
-        primary.command("link remove move");
-        hub.remove("/v1/kv/b/k");
-        for (name, source) in [("other", &third), ("move", &primary)] {
-            hub.follow(name, bucket, source, json!({"standby": true}));
-            hub.await_following(name);
-        }
-        primary.follow("move", "*", &hub, json!({}));
-        assert_still_waits(&hub, &primary, "it has other sources too");
-        hub.command("link repair move --keep both");
-        primary.await_value("b/k", None);
+fn a_new_link_brings_the_deletes_that_a_hub_has_made_before_its_first_link() {
+    let [hub, primary, third] = [(); 3].map(|()| Cluster::start(1));
+    hub.write("b/k", "v");
+    third.write("b/other", "v");
+    primary.follow("move", "b", &hub, json!({}));
+    primary.await_value("b/k", Some("v"));
+    primary.await_following("move");
+    primary.command("link remove move");
+    hub.remove("/v1/kv/b/k");
+    for (name, source) in [("other", &third), ("move", &primary)] {
+        hub.follow(name, "b", source, json!({"standby": true}));
+        hub.await_following(name);
     }
+    primary.follow("move", "b", &hub, json!({}));
+    primary.await_value("b/k", None);
+    primary.await_value("b/other", Some("v"));
 }
 
 #[test]

@@ -128,7 +128,7 @@ pub struct SourceFacts {
     pub is_declared: bool,
     /// The links of its bucket.
     pub links: Vec<SourceLink>,
-    /// Whether the node that answers may have missed a link, because it reaches no majority, or a region is away.
+    /// Whether the node that answers may have missed a link, because it does not know that it has all decisions.
     pub may_lack_links: bool,
     /// How far its bucket has got the writes of other origins.
     pub reach: Reach,
@@ -172,12 +172,9 @@ pub struct SourceLink {
 /// Whether a standby may have writes or deletes of its own, which a new link from it would bring to its source. The greatest is the worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Divergence {
-    /// A comparison has found none, an operator keeps them, or the link is no standby.
+    /// A comparison has found none, an operator keeps them, the bucket has taken no writes since its first link, or the link is no standby.
     #[default]
     Harmless,
-    /// It has several sources, so it equals none of them. But it has refused writes since its first link, so its clients can have deleted
-    /// only values that they wrote.
-    OnlyOwnValues,
     /// It may, or the node that answers cannot know.
     Possible,
 }
@@ -189,8 +186,6 @@ pub enum Pairing {
     Awaited(u64),
     /// The link runs while its source has the one with this [`SourceLink::created`].
     With(u64),
-    /// It was removed.
-    Removed,
 }
 
 /// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
@@ -438,7 +433,6 @@ impl Divergence {
         out.push(match self {
             Divergence::Harmless => 0,
             Divergence::Possible => 1,
-            Divergence::OnlyOwnValues => 2,
         });
     }
 
@@ -448,9 +442,9 @@ impl Divergence {
     /// If the bytes are not one.
     pub fn decode(reader: &mut Reader) -> Result<Divergence, DecodeError> {
         match reader.u8("divergence")? {
-            0 => Ok(Divergence::Harmless),
+            // Data format 6 has 2 for a hub that has taken no writes.
+            0 | 2 => Ok(Divergence::Harmless),
             1 => Ok(Divergence::Possible),
-            2 => Ok(Divergence::OnlyOwnValues),
             _ => Err(reader.malformed("divergence")),
         }
     }
@@ -460,12 +454,11 @@ impl Pairing {
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (tag, created) = match *self {
-            Pairing::Awaited(created) => (0, Some(created)),
-            Pairing::With(created) => (1, Some(created)),
-            Pairing::Removed => (2, None),
+            Pairing::Awaited(created) => (0, created),
+            Pairing::With(created) => (1, created),
         };
         out.push(tag);
-        created.into_iter().for_each(|created| put_varint(out, created));
+        put_varint(out, created);
     }
 
     /// Decodes a pairing.
@@ -476,7 +469,8 @@ impl Pairing {
         match reader.u8("pairing")? {
             0 => reader.varint("link").map(Pairing::Awaited),
             1 => reader.varint("link").map(Pairing::With),
-            2 => Ok(Pairing::Removed),
+            // In data format 6, this stands for a link that is gone. No link was created at 0.
+            2 => Ok(Pairing::With(0)),
             _ => Err(reader.malformed("pairing")),
         }
     }

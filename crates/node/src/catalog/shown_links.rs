@@ -2,7 +2,7 @@
 //!
 //! **The rule.** A standby [may differ](Divergence::Possible) from its source unless a comparison has shown that it does not, and nothing else
 //! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
-//! compared, so it says [what its history rules out](Divergence::OnlyOwnValues).
+//! compared, so it may differ if it has taken writes since its first link.
 
 use annulus_causality::Origin;
 use annulus_coordinator::Keep;
@@ -108,17 +108,13 @@ impl Catalog {
 
     /// How a standby may differ from its source without its link noticing that.
     pub(crate) fn unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> Divergence {
-        if link.role != LinkRole::Standby
-            || self.equal_as(link, progress).is_some()
-            || planted(Mutant::StandbyNotCompared)
-        {
+        let is_compared = self.equal_as(link, progress).is_some() || planted(Mutant::StandbyNotCompared);
+        let is_unwritten_hub = || {
+            self.has_other_source(progress)
+                && (self.is_standby_since_first_link(&link.bucket) || planted(Mutant::HubBelieved))
+        };
+        if link.role != LinkRole::Standby || is_compared || is_unwritten_hub() {
             Divergence::Harmless
-        } else if !self.has_other_source(progress) {
-            Divergence::Possible
-        } else if planted(Mutant::HubBelieved) {
-            Divergence::Harmless
-        } else if self.is_standby_since_first_link(&link.bucket) {
-            Divergence::OnlyOwnValues
         } else {
             Divergence::Possible
         }

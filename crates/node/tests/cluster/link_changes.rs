@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::Reply;
+use annulus_causality::Origin;
 use annulus_coordinator::{
     Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkTask, LinkView, Outcome, Request, SourceCredentials,
 };
+use annulus_coordinator::{FollowRequest, Follower, HeldKeys, Reply};
 
 use crate::regions::{HERE, THERE, two_regions};
 use crate::ring_changes::join;
 use crate::testbed::DECISIONS;
-use crate::testbed::{SECOND, World, id};
+use crate::testbed::{SECOND, World, bucket, id};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -224,4 +225,29 @@ fn a_node_that_has_missed_a_promotion_does_not_undo_it() {
     world.watch.deaf.clear();
     world.ask(id("n3"), verify()).unwrap();
     assert_eq!(views(&mut world).map(|view| view.unwrap().is_standby), [false; 3]);
+}
+
+/// A new link waits while its source says that.
+#[test]
+fn a_dark_region_does_not_make_a_source_unsure_of_its_links() {
+    for dark in NODES {
+        let mut world = World::with(3, |settings| settings.region = settings.name.as_str().to_owned());
+        world.kill(id(dark));
+        world.advance(10 * SECOND);
+        let request = FollowRequest {
+            bucket: bucket(),
+            receiver: Origin(1),
+            since: None,
+            held: HeldKeys::default(),
+            limit: 1,
+            wait: Duration::ZERO,
+            follower: Follower::default(),
+        };
+        for node in NODES.into_iter().filter(|node| *node != dark) {
+            match world.ask(id(node), Request::Follow(Box::new(request.clone()))) {
+                Ok(Answer::Followed(followed)) => assert!(!followed.facts.may_lack_links),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
 }

@@ -364,7 +364,7 @@ fn the_bodies_between_clusters_match_their_golden_files() {
                 is_standby: false,
                 leads_back: true,
                 knows_source: true,
-                divergence: Divergence::OnlyOwnValues,
+                divergence: Divergence::Harmless,
                 pairing: Some(Pairing::With(7)),
             }],
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),

@@ -27,7 +27,7 @@ use crate::catalog::{Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::changes;
-use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
+use crate::control::links::pairing::{Encounter, hear_standby_link};
 use crate::control::links::source::{check_identity, pause_after, takeover_pause, url_of};
 use crate::control::links::{Runs, Tools};
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -191,9 +191,7 @@ impl ClusterRunner {
 
     fn on_answer(&mut self, tools: &mut Tools<'_>, sent: Now, result: Result<SourceAnswer, String>) {
         let inventory = result.and_then(|answer| match answer {
-            SourceAnswer::Inventory(inventory) => self
-                .check(tools.control.cluster, tools.control.catalog, &inventory)
-                .map(|()| inventory),
+            SourceAnswer::Inventory(inventory) => self.check(tools.control.cluster, &inventory).map(|()| inventory),
             _ => Err("it has sent no buckets".to_owned()),
         });
         if self.parts.on_confirmed(inventory.is_ok(), tools.control.cluster.now()) {
@@ -222,18 +220,13 @@ impl ClusterRunner {
     }
 
     /// Whether anything of this source may be applied.
-    fn check(&mut self, cluster: &Cluster, catalog: &Catalog, inventory: &Inventory) -> Result<(), String> {
+    fn check(&mut self, cluster: &Cluster, inventory: &Inventory) -> Result<(), String> {
         check_identity(cluster, self.progress.source_cluster.as_deref(), &inventory.cluster)?;
         let encounter = Encounter {
-            name: &self.link.name,
             link: &self.link,
             is_new: self.progress.source_cluster.is_none(),
             theirs: &inventory.links,
             needs_more_nodes: inventory.may_lack_links,
-            has_earlier_values: &|back| {
-                let mut buckets = catalog.links().reports().of_buckets().map(|report| &report.bucket);
-                buckets.any(|bucket| has_earlier_values(catalog, bucket, (&inventory.cluster, bucket), back))
-            },
         };
         encounter.check(&mut self.progress.standby_link)
     }

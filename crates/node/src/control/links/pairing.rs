@@ -6,36 +6,28 @@
 //!
 //! An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 
-use annulus_coordinator::{Divergence, Link, LinkName, LinkRole, Pairing, SourceLink};
+use annulus_coordinator::{Divergence, Link, LinkRole, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
-use annulus_protocol::{LinkProgress, StandbyLink};
-use annulus_ring::Bucket;
+use annulus_protocol::StandbyLink;
 
-use crate::catalog::Catalog;
-use crate::catalog::origins::origins_in;
+use crate::catalog::DeclaredLink;
 
 const MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; if its link shows a difference, run \
     `annulus link repair NAME` there: `--keep source` drops its own writes and deletes, and `--keep both` brings them here; of two links \
     for one bucket, remove the older one first; if the source has other sources, see \"A link from your own standby\" in docs/link-repair.md";
-const HUB_MAY_DIFFER: &str = "the source is a standby of this cluster and may differ from it, so nothing is merged; it has other sources too, so no \
-    comparison shows whether its clients have deleted keys; if this lasts after its link is following, see \"A link from your own standby\" in \
-    docs/link-repair.md";
 const SOURCE_UNSURE: &str = "the source may be a standby of this cluster that differs from it, and too few of its nodes can be reached to know, \
-    so nothing is merged; it needs a majority, and a node in each region; `annulus status` at the source names the nodes to start";
+    so nothing is merged; it needs a majority of its voters; `annulus status` at the source names the nodes to start";
 const SOURCE_UNKNOWN: &str = "the source is a standby that has not yet reached the cluster that it follows; that may be this one, and it may differ \
     from it, so nothing is merged; `annulus link list` at the source says why its link is failing";
 
 /// A link, and what its source has just said about its own links.
 pub(super) struct Encounter<'a> {
-    pub(super) name: &'a LinkName,
-    pub(super) link: &'a Link,
+    pub(super) link: &'a DeclaredLink,
     /// Whether the link has never accepted an answer.
     pub(super) is_new: bool,
     pub(super) theirs: &'a [SourceLink],
     /// Whether the node that has answered may have missed a link, and this side may have keys to lose.
     pub(super) needs_more_nodes: bool,
-    /// See [`has_earlier_values`].
-    pub(super) has_earlier_values: &'a dyn Fn(&SourceLink) -> bool,
 }
 
 impl Encounter<'_> {
@@ -49,7 +41,7 @@ impl Encounter<'_> {
             return Err(format!(
                 "the source {why}; nothing is merged any more, so that emptying it deletes nothing here; remove link {} too, \
                  or add it again to take all that the source has written and deleted since",
-                self.name
+                self.link.name
             ));
         }
         let pairing = known.map(|known| known.pairing);
@@ -78,7 +70,7 @@ impl Encounter<'_> {
             }
             // An earlier standby link remains, so the source has taken no writes.
             Pairing::With(created) if self.own_standbys().any(|back| back.created < created) => None,
-            Pairing::With(_) | Pairing::Removed => {
+            Pairing::With(_) => {
                 let stops = self.is_interrupted(pairing) && !planted(Mutant::UnlinkedStandbyFollowed);
                 stops.then_some("was a standby of this bucket, and has removed that link")
             }
@@ -86,36 +78,22 @@ impl Encounter<'_> {
     }
 
     fn reason_to_wait(&self, pairing: Option<Pairing>) -> Option<(&SourceLink, &'static str)> {
-        let mut unpaired = self
-            .own_standbys()
-            .filter(|back| pairing != Some(Pairing::With(back.created)));
+        let may_differ =
+            |back: &SourceLink| back.divergence == Divergence::Possible && pairing != Some(Pairing::With(back.created));
         let unknown = self.standbys().find(|back| !back.knows_source);
-        let may_differ = unpaired.any(|back| self.may_differ(back));
-        let why = if may_differ && self.theirs.iter().any(|other| other.knows_source && !other.leads_back) {
-            HUB_MAY_DIFFER
-        } else if may_differ {
+        let why = if self.own_standbys().any(may_differ) {
             MAY_DIFFER
-        } else if unknown.is_some() {
-            SOURCE_UNKNOWN
         } else {
-            return None;
+            unknown.map(|_| SOURCE_UNKNOWN)?
         };
         let awaited = self.own_standbys().next().or(unknown)?;
         (!planted(Mutant::DifferingStandbyFollowed)).then_some((awaited, why))
     }
 
-    fn may_differ(&self, back: &SourceLink) -> bool {
-        match back.divergence {
-            Divergence::Harmless => false,
-            Divergence::Possible => true,
-            Divergence::OnlyOwnValues => (self.has_earlier_values)(back),
-        }
-    }
-
     fn is_interrupted(&self, pairing: Pairing) -> bool {
         match pairing {
             Pairing::With(created) => self.theirs.iter().all(|back| back.created != created),
-            Pairing::Awaited(_) | Pairing::Removed => true,
+            Pairing::Awaited(_) => true,
         }
     }
 
@@ -127,23 +105,6 @@ impl Encounter<'_> {
     fn own_standbys(&self) -> impl Iterator<Item = &SourceLink> {
         self.standbys().filter(|link| link.leads_back)
     }
-}
-
-/// Whether `bucket` may have values that a source deleted before `back` made that source a standby. So it is if any link has read the source,
-/// even through other clusters, unless a link has accepted `back` already.
-pub(super) fn has_earlier_values(
-    catalog: &Catalog,
-    bucket: &Bucket,
-    (source, source_bucket): (&str, &Bucket),
-    back: &SourceLink,
-) -> bool {
-    let links = || catalog.links().positions_so_far(bucket);
-    let has_read = |link: &LinkProgress| {
-        (link.source_cluster.as_deref(), &link.source_bucket) == (Some(source), source_bucket)
-            || origins_in(Some(source), source_bucket).any(|origin| link.source.reach.of(origin).is_some())
-    };
-    let mut pairings = links().filter_map(|link| link.source.standby_link);
-    !pairings.any(|known| known.pairing == Pairing::With(back.created)) && links().any(has_read)
 }
 
 fn standby_link(link: &Link, pairing: Pairing) -> StandbyLink {

@@ -231,30 +231,21 @@ impl Runner {
 /// What a difference is, and the command that ends it.
 fn explain(link: &LinkName, why: Difference) -> (&'static str, String) {
     let (what, keep, effect) = match why {
-        Difference::WrittenHere => (
-            "it was written or deleted here, and the source lacks that",
+        Difference::WrittenHere | Difference::LostHere => (
+            "it was written, deleted or lost here, and the source will not learn of that",
             "source",
             "undoes that",
         ),
-        Difference::LostHere => (
-            "the source has a value that this bucket has lost or deleted",
-            "source",
-            "brings such values here",
-        ),
-        Difference::LostThere => (
-            "the source has lost a write that this bucket has",
+        Difference::LostThere | Difference::OfThirdCluster => (
+            "the source has lost a write that this bucket has, or lacks that of a third cluster",
             "both",
-            "brings them back to the source if it can take them; `--keep source` would drop their last copies",
+            "brings them to the source if it can take them; `--keep source` would drop their last copies; if they are a third cluster's, \
+             no repair drops them",
         ),
         Difference::Unproven => (
             "the source has lost or deleted a value that this bucket has, and cannot prove which",
             "both",
             "keeps such values; if you know that the source has lost nothing, use `--keep source`",
-        ),
-        Difference::OfThirdCluster => (
-            "the source lacks a third cluster's value",
-            "both",
-            "brings such values to the source; no repair drops them, see \"Values of a third cluster\" in docs/link-repair.md",
         ),
         Difference::Uncountable => (
             "both sides may have counted the same increments, after a loss or a reset",

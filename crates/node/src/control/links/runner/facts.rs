@@ -1,13 +1,13 @@
 //! Keeps what a source says about itself.
 
 use annulus_causality::Reach;
-use annulus_coordinator::{Followed, Pairing, SourceFacts, SourceLink};
+use annulus_coordinator::{Pairing, SourceFacts, SourceLink};
 use annulus_protocol::{LinkPosition, SourceRole};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
-use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
+use crate::control::links::pairing::{Encounter, hear_standby_link};
 use crate::control::links::runner::Runner;
 use crate::control::links::runner::asking::Question;
 
@@ -55,21 +55,12 @@ impl Runner {
     }
 
     /// See [`Encounter::check`].
-    pub(super) fn check_source_links(
-        &mut self,
-        catalog: &Catalog,
-        question: &Question,
-        followed: &Followed,
-    ) -> Result<(), String> {
-        let facts = &followed.facts;
-        let source = (followed.cluster.as_str(), &self.link.source_bucket);
+    pub(super) fn check_source_links(&mut self, question: &Question, facts: &SourceFacts) -> Result<(), String> {
         let encounter = Encounter {
-            name: &self.link.name,
             link: &self.link,
             is_new: self.progress.source_cluster.is_none(),
             theirs: &facts.links,
             needs_more_nodes: facts.may_lack_links && !question.is_bucket_empty,
-            has_earlier_values: &|back| has_earlier_values(catalog, &self.link.bucket, source, back),
         };
         encounter.check(&mut self.progress.source.standby_link)
     }

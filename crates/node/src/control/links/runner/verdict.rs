@@ -30,7 +30,7 @@ impl Runner {
             &followed.cluster,
         )
         .and_then(|()| misfit(control, &self.progress, followed).map_or(Ok(()), Err));
-        if let Err(reason) = fits.and_then(|()| self.check_source_links(control.catalog, question, followed)) {
+        if let Err(reason) = fits.and_then(|()| self.check_source_links(question, &followed.facts)) {
             return Verdict::Refuse(reason);
         }
         if self.progress.source_cluster.replace(followed.cluster.clone()).is_none()
