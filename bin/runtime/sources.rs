@@ -1,5 +1,7 @@
 //! Calls the clusters that this one's links follow. Each call ends in exactly one input, and has one attempt: the node decides what to retry.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,11 +12,14 @@ use annulus_coordinator::{
 };
 use annulus_node::{Call, Input};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::inbox::Inbox;
 
-/// A source that sends nothing for this long is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
+/// A source that sends less than 1 KiB in this time is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
 const SILENCE: Duration = Duration::from_secs(8);
+/// A longer `Retry-After` counts as this. The link tries no other address while it waits.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// Clients that are kept with their connections. A link uses one at a time.
 const MAX_CLIENTS: usize = 256;
 /// At most so much of what another cluster says is repeated to operators.
@@ -26,8 +31,36 @@ const NO_ANNULUS: &str = "this is not the HTTP port of an annulus node";
 pub(crate) struct Sources {
     inbox: Rc<Inbox>,
     /// The one that was used last is last.
-    clients: Vec<(String, SourceCredentials, Rc<Client>)>,
+    clients: Vec<(String, SourceCredentials, Rc<Source>)>,
     calls: JoinSet<()>,
+}
+
+/// One address of a source.
+struct Source {
+    client: Client,
+    /// Until when it has asked for a pause. A node may refuse one bucket, and serve the others. `None` stands for the inventory.
+    pauses: RefCell<BTreeMap<Option<String>, Instant>>,
+}
+
+impl Source {
+    async fn follow(&self, bucket: Option<&str>, body: Vec<u8>) -> Result<Vec<u8>, String> {
+        let key = bucket.map(str::to_owned);
+        let paused_until = self.pauses.borrow().get(&key).copied();
+        if let Some(until) = paused_until {
+            tokio::time::sleep_until(until).await;
+            self.pauses.borrow_mut().retain(|_, until| *until > Instant::now());
+        }
+        let on_pause = |pause: Duration| {
+            _ = self
+                .pauses
+                .borrow_mut()
+                .insert(key, Instant::now() + pause.min(LONGEST_PAUSE))
+        };
+        let answer = self
+            .client
+            .follow_as_link(bucket, FOLLOW_MEDIA_TYPE, body.into(), SILENCE, on_pause);
+        answer.await.map(Vec::from).map_err(|error| reason(&error))
+    }
 }
 
 impl Sources {
@@ -57,7 +90,7 @@ impl Sources {
         });
     }
 
-    fn source(&mut self, address: String, credentials: SourceCredentials) -> Result<Rc<Client>, Error> {
+    fn source(&mut self, address: String, credentials: SourceCredentials) -> Result<Rc<Source>, Error> {
         let clients = &mut self.clients;
         let known = clients
             .iter()
@@ -67,7 +100,10 @@ impl Sources {
             None => {
                 let builder = Client::builder().attempts(1).attempt_limit(SILENCE);
                 let builder = builder.only_credentials(credentials.token.as_deref(), credentials.authority.as_deref());
-                Rc::new(builder.build([&address])?)
+                Rc::new(Source {
+                    client: builder.build([&address])?,
+                    pauses: RefCell::default(),
+                })
             }
         };
         if clients.len() == MAX_CLIENTS {
@@ -78,26 +114,21 @@ impl Sources {
     }
 }
 
-async fn send(client: &Client, request: SourceRequest) -> Result<SourceAnswer, String> {
+async fn send(source: &Source, request: SourceRequest) -> Result<SourceAnswer, String> {
+    let client = &source.client;
     let done = match request {
         SourceRequest::Page(request) => {
-            let body = client
-                .follow_as_link(
-                    Some(request.bucket.as_str()),
-                    FOLLOW_MEDIA_TYPE,
-                    request.encode().into(),
-                    SILENCE,
-                )
-                .await;
-            let followed = Followed::decode(body.map_err(|error| reason(&error))?);
+            let followed = Followed::decode(
+                source
+                    .follow(Some(request.bucket.as_str()), request.encode())
+                    .await?
+                    .into(),
+            );
             return Ok(SourceAnswer::Page(Box::new(followed.map_err(unreadable)?)));
         }
         SourceRequest::Inventory(request) => {
-            let body = client
-                .follow_as_link(None, FOLLOW_MEDIA_TYPE, request.encode().into(), SILENCE)
-                .await;
             // A link that leaves gets no inventory. That is an error here, but nobody waits for it.
-            let inventory = Inventory::decode(body.map_err(|error| reason(&error))?);
+            let inventory = Inventory::decode(source.follow(None, request.encode()).await?.into());
             return Ok(SourceAnswer::Inventory(Box::new(inventory.map_err(unreadable)?)));
         }
         SourceRequest::Confirm {
@@ -149,7 +180,10 @@ fn reason(error: &Error) -> String {
             )
         }
         (Cause::Lost(why), _) => format!("the connection broke ({why}); if that goes on, {NO_ANNULUS}"),
-        (Cause::TimedOut(limit), _) => format!("it has sent nothing for {} seconds", limit.as_secs()),
+        (Cause::TimedOut(limit), _) => format!(
+            "it has sent nothing, or almost nothing, for {} seconds",
+            limit.as_secs()
+        ),
         (Cause::Unreadable(why), _) if why.starts_with("unexpected status 3") => {
             "it redirects, which a link does not follow; use the final URL, perhaps with https://".to_owned()
         }

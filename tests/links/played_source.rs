@@ -2,18 +2,21 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant, SystemTime};
 
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Origin, Reach, Timestamp, Version};
-use annulus_coordinator::{Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, SourceFacts};
+use annulus_coordinator::{
+    Asked, Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, SourceFacts,
+};
 use annulus_ring::{Bucket, Key};
 use serde_json::json;
 
 use crate::support::{Cluster, eventually};
 
 const MINUTE_MS: u64 = 60_000;
+const PATIENCE: Duration = Duration::from_secs(30);
 
 fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
@@ -21,6 +24,16 @@ fn now_ms() -> u64 {
 
 /// Lets bucket `b` follow a source by link `l`. If `answer` returns nothing, the connection breaks.
 fn follow_played(cluster: &Cluster, answer: impl Fn(&FollowRequest) -> Option<Followed> + Send + 'static) {
+    follow_server(cluster, move |request, stream| {
+        if let Some(body) = answer(request).map(|followed| followed.encode()) {
+            std::thread::sleep(Duration::from_millis(100));
+            let _ = stream.write_all(&[head(body.len()).as_bytes(), &body].concat());
+        }
+    });
+}
+
+/// The same, but `serve` writes the whole answer.
+fn follow_server(cluster: &Cluster, serve: impl Fn(&FollowRequest, &mut TcpStream) + Send + 'static) {
     let listener = TcpListener::bind((cluster.host(), 0)).unwrap();
     cluster.follow(
         "l",
@@ -30,19 +43,17 @@ fn follow_played(cluster: &Cluster, answer: impl Fn(&FollowRequest) -> Option<Fo
     );
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            if let Some(body) = read_request(&stream)
-                .and_then(|request| answer(&request))
-                .map(|followed| followed.encode())
-            {
-                std::thread::sleep(Duration::from_millis(100));
-                let head = format!(
-                    "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: {FOLLOW_MEDIA_TYPE}\r\ncontent-length: {}\r\n\r\n",
-                    body.len()
-                );
-                let _ = stream.write_all(&[head.as_bytes(), &body].concat());
+            if let Some(request) = read_request(&stream) {
+                serve(&request, &mut stream);
             }
         }
     });
+}
+
+fn head(length: usize) -> String {
+    format!(
+        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: {FOLLOW_MEDIA_TYPE}\r\ncontent-length: {length}\r\n\r\n"
+    )
 }
 
 fn read_request(stream: &TcpStream) -> Option<FollowRequest> {
@@ -152,4 +163,86 @@ fn a_promoted_bucket_deletes_expired_values_without_its_source() {
     eventually("the value to be deleted", || {
         follower.metric(0, "annulus_expired_versions_dropped_total") >= 1.0
     });
+}
+
+#[test]
+fn a_link_waits_for_as_long_as_its_source_says() {
+    let (follower, (asked, times)) = (Cluster::start(1), mpsc::channel());
+    follow_server(&follower, move |_, stream| {
+        let _ = asked.send(Instant::now());
+        let _ = stream.write_all(
+            b"HTTP/1.1 429 Too Many Requests\r\nconnection: close\r\nretry-after: 3\r\ncontent-length: 0\r\n\r\n",
+        );
+    });
+    let [first, second] = [(); 2].map(|()| times.recv_timeout(PATIENCE).unwrap());
+    assert!(second - first >= Duration::from_secs(3), "{:?}", second - first);
+}
+
+#[test]
+fn an_answer_that_arrives_byte_by_byte_fails() {
+    let follower = Cluster::start(1);
+    follow_server(&follower, |_, stream| {
+        let _ = stream.write_all(head(100_000).as_bytes());
+        while stream.write_all(b"x").is_ok() {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    });
+    follower.await_error("l", "has sent nothing");
+}
+
+#[test]
+fn a_node_that_cannot_reach_the_source_leaves_the_link_to_another() {
+    let (follower, is_open) = (Cluster::start(2), Arc::new(AtomicBool::new(false)));
+    let open = Arc::clone(&is_open);
+    follow_played(&follower, move |request| {
+        open.load(Ordering::Relaxed).then(|| one_key(request, now_ms(), None))
+    });
+    let first = follower.link("l")["node"].clone();
+    eventually("another node", || follower.link("l")["node"] != first);
+    is_open.store(true, Ordering::Relaxed);
+    follower.await_value("b/k", Some("v"));
+    assert_ne!(follower.link("l")["node"], first);
+}
+
+/// Begins to verify a source whose keys never end. Returns when it is asked to compare each page, and the number of that page.
+fn verify_endlessly(follower: &Cluster, time_for_page: Duration) -> mpsc::Receiver<(Instant, u64)> {
+    let (asked, pages) = mpsc::channel();
+    follow_played(follower, move |request| {
+        let mut followed = one_key(request, now_ms(), None);
+        if let (Asked::Differing(_), Ok(page)) = (&request.held.asked, &mut followed.page) {
+            let number = request.since.as_ref().map_or(0, |token| token.parse().unwrap());
+            let _ = asked.send((Instant::now(), number));
+            std::thread::sleep(time_for_page);
+            (page.token, page.next_key) = ((number + 1).to_string(), Some(format!("z{number:06}").into()));
+        }
+        Some(followed)
+    });
+    follower.await_following("l");
+    assert_eq!(
+        follower.request(0, "POST", "/v1/links/l?op=verify", &[], b"").status,
+        202
+    );
+    pages
+}
+
+#[test]
+fn a_comparison_rests_for_as_long_as_each_page_takes() {
+    let (follower, time_for_page) = (Cluster::start(1), Duration::from_secs(1));
+    let pages = verify_endlessly(&follower, time_for_page);
+    let [first, second] = [(); 2].map(|()| pages.recv_timeout(PATIENCE).unwrap().0);
+    assert!(second - first >= 2 * time_for_page, "{:?}", second - first);
+}
+
+#[test]
+fn an_interrupted_comparison_goes_on() {
+    let mut follower = Cluster::start(1);
+    let pages = verify_endlessly(&follower, Duration::ZERO);
+    while pages.recv_timeout(PATIENCE).unwrap().1 < 12 {}
+    // This sync also covers the link's report.
+    follower.write("other/k", "v");
+    follower.kill(0);
+    std::thread::sleep(Duration::from_millis(500));
+    pages.try_iter().for_each(drop);
+    follower.restart(0);
+    assert!(pages.recv_timeout(PATIENCE).unwrap().1 > 0);
 }

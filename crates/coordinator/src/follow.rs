@@ -163,20 +163,10 @@ pub struct SourceLink {
     pub leads_back: bool,
     /// Whether it has ever reached its source. Until then, it cannot know whether it leads back.
     pub knows_source: bool,
-    /// Whether its bucket may have writes or deletes that nobody expects of a standby.
-    pub divergence: Divergence,
+    /// Whether it is a standby that may have writes or deletes of its own, or the node that answers cannot know. A new link would bring them.
+    pub may_differ: bool,
     /// For a link that is no standby, if its source is or was a standby of this bucket.
     pub pairing: Option<Pairing>,
-}
-
-/// Whether a standby may have writes or deletes of its own, which a new link from it would bring to its source. The greatest is the worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Divergence {
-    /// A comparison has found none, an operator keeps them, the bucket has taken no writes since its first link, or the link is no standby.
-    #[default]
-    Harmless,
-    /// It may, or the node that answers cannot know.
-    Possible,
 }
 
 /// What a link knows of the standby link in the other direction.
@@ -407,8 +397,7 @@ impl SourceFacts {
 impl SourceLink {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.created);
-        out.extend([self.is_standby, self.leads_back, self.knows_source].map(u8::from));
-        self.divergence.encode(out);
+        out.extend([self.is_standby, self.leads_back, self.knows_source, self.may_differ].map(u8::from));
         out.push(u8::from(self.pairing.is_some()));
         if let Some(pairing) = self.pairing {
             pairing.encode(out);
@@ -421,32 +410,9 @@ impl SourceLink {
             is_standby: flag(reader)?,
             leads_back: flag(reader)?,
             knows_source: flag(reader)?,
-            divergence: Divergence::decode(reader)?,
+            may_differ: flag(reader)?,
             pairing: flag(reader)?.then(|| Pairing::decode(reader)).transpose()?,
         })
-    }
-}
-
-impl Divergence {
-    /// Appends the encoding to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(match self {
-            Divergence::Harmless => 0,
-            Divergence::Possible => 1,
-        });
-    }
-
-    /// Decodes a divergence.
-    ///
-    /// # Errors
-    /// If the bytes are not one.
-    pub fn decode(reader: &mut Reader) -> Result<Divergence, DecodeError> {
-        match reader.u8("divergence")? {
-            // Data format 6 has 2 for a hub that has taken no writes.
-            0 | 2 => Ok(Divergence::Harmless),
-            1 => Ok(Divergence::Possible),
-            _ => Err(reader.malformed("divergence")),
-        }
     }
 }
 

@@ -121,12 +121,35 @@ impl Run<'_> {
         self.check_forgotten()?;
         // Forgetting must not have brought anything back.
         self.check_eventually(promises::EQUAL, Self::compare)?;
+        if self.links.shape == Shape::Pair {
+            self.check_handover()?;
+        }
         if self.links.for_all && self.links.shape == Shape::Chain {
             self.check_whole_cluster()?;
         }
         if !self.links.for_all && self.links.shape == Shape::Hub {
             self.check_counter_copies()?;
         }
+        Ok(())
+    }
+
+    /// The node that runs a link can no longer reach the source. Another one must go on, and keep the link.
+    fn check_handover(&mut self) -> Stage {
+        let links = self.await_links(1, "listing the links", |link| link.node.is_some())?;
+        let runner = links[0].node.clone();
+        let node = (0..self.plan.nodes).find(|node| runner == Some(format!("n{}", node + 1)));
+        self.clusters.walled_in = node.map(|node| (1, node));
+        self.await_links(1, "another node takes over", |link| {
+            link.node != runner && is_following(link)
+        })?;
+        for _ in 0..30 {
+            self.advance(SECOND);
+            let links = self.await_links(1, "listing the links", |_| true)?;
+            if let Some(link) = links.iter().find(|link| !is_following(link)) {
+                return promises::broken("progress", format!("after a handover: {link:?}"));
+            }
+        }
+        self.clusters.walled_in = None;
         Ok(())
     }
 

@@ -567,9 +567,10 @@ proptest! {
             let fields = entries.iter().map(|(name, value)| (Field::parse(name.clone()).unwrap(), value.clone().into()));
             map.change(&replacement(Contents::Map(fields.collect())), millis);
             let shown = |node: &Node, policy| node.object.shown(millis, policy)[0].value.to_vec();
+            let json = |letters: &dyn std::fmt::Debug| format!("{letters:?}").replace(' ', "").into_bytes();
             let names: Vec<&String> = entries.keys().collect();
-            prop_assert_eq!(shown(&set, ConflictPolicy::Set), serde_json::to_vec(&names).unwrap());
-            prop_assert_eq!(shown(&map, ConflictPolicy::Map), serde_json::to_vec(entries).unwrap());
+            prop_assert_eq!(shown(&set, ConflictPolicy::Set), json(&names));
+            prop_assert_eq!(shown(&map, ConflictPolicy::Map), json(entries));
             prop_assert_eq!([set.object.versions().len(), map.object.versions().len()], [entries.len(); 2]);
         }
     }

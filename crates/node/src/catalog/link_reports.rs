@@ -132,7 +132,7 @@ impl LinkReports {
         }
         let stage = |report: &ClusterProgress| {
             let source = (report.source_cluster.is_some(), report.standby_link);
-            (report.created, report.order, report.counts, source)
+            (report.created, report.order, report.counts, source, report.handovers)
         };
         let has_moved = known.is_none_or(|known| stage(known) != stage(&report));
         self.clusters.note(now, has_moved.then_some(Duration::ZERO));
@@ -179,9 +179,10 @@ fn has_moved(earlier: &LinkProgress, later: &LinkProgress) -> bool {
             position,
             report.is_source_restored,
             report.source.standby_link,
+            report.handovers,
         )
     };
-    stage(earlier) != stage(later) || earlier.checks != later.checks
+    stage(earlier) != stage(later) || earlier.checks != later.checks || earlier.passed != later.passed
 }
 
 fn encode_named((link, report): (&LinkName, &ClusterProgress), out: &mut Vec<u8>) {

@@ -192,6 +192,19 @@ impl KnownLinks {
         reports.find(|report| report.created == link.created && report.name == link.name)
     }
 
+    /// See [`LinkProgress::handovers`].
+    pub(crate) fn handovers(&self, link: &DeclaredLink) -> u64 {
+        match &link.covers {
+            Covers::Bucket { bucket, .. } => self
+                .progress_of(&link.part(bucket))
+                .map_or(0, |report| report.handovers),
+            Covers::Cluster => self
+                .reports
+                .of_cluster(&link.name, link.created)
+                .map_or(0, |report| report.handovers),
+        }
+    }
+
     /// The progress of all links that a bucket has had and whose source has answered, the latest link first.
     pub(crate) fn positions_so_far<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = &'a LinkProgress> {
         let all = self.reports.of_bucket(bucket).rev();

@@ -1,12 +1,12 @@
 //! This cluster's links, as a cluster that follows it sees them.
 //!
-//! **The rule.** A standby [may differ](Divergence::Possible) from its source unless a comparison has shown that it does not, and nothing else
+//! **The rule.** A standby [may differ](SourceLink::may_differ) from its source unless a comparison has shown that it does not, and nothing else
 //! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
 //! compared, so it may differ if it has taken writes since its first link.
 
 use annulus_causality::Origin;
 use annulus_coordinator::Keep;
-use annulus_coordinator::{Divergence, Link, LinkRole, LinkTask, Pairing, SourceLink};
+use annulus_coordinator::{Link, LinkRole, LinkTask, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{LinkProgress, StandbyLink};
 use annulus_ring::Bucket;
@@ -45,14 +45,13 @@ impl Catalog {
         let source_cluster = report.and_then(|report| report.source_cluster.as_deref());
         let current =
             report.filter(|report| report.declared == link.declared && report.links_version >= self.links().version());
-        let in_order = current.filter(|report| !(report.differs || report.is_copying));
-        let found = in_order.map_or(Divergence::Possible, |report| report.unchecked);
+        let is_equal = current.is_some_and(|report| !(report.differs || report.is_copying || report.unchecked));
         SourceLink {
             created: link.created,
             is_standby: link.role == LinkRole::Standby,
             leads_back: source_cluster.is_some_and(leads_back),
             knows_source: source_cluster.is_some(),
-            divergence: self.divergence(cluster, link, found),
+            may_differ: may_differ(cluster, link, is_equal),
             pairing: pairing(link, report.and_then(|report| report.standby_link)),
         }
     }
@@ -66,7 +65,7 @@ impl Catalog {
         let pairing = pairing(link, progress.and_then(|progress| progress.source.standby_link)).or(whole.pairing);
         SourceLink {
             leads_back: whole.leads_back && (whole.is_standby || has_begun || pairing.is_some()),
-            divergence: progress.map_or(whole.divergence, |_| self.bucket_divergence(cluster, &part)),
+            may_differ: progress.map_or(whole.may_differ, |_| may_differ(cluster, link, self.is_equal(&part))),
             pairing,
             ..whole
         }
@@ -79,45 +78,27 @@ impl Catalog {
             is_standby: link.role == LinkRole::Standby,
             leads_back: progress.is_some_and(|progress| source_origins(progress).any(|origin| origin == asker)),
             knows_source: progress.is_some_and(|progress| progress.source_cluster.is_some()),
-            divergence: self.bucket_divergence(cluster, link),
+            may_differ: may_differ(cluster, link, self.is_equal(link)),
             pairing: pairing(link, progress.and_then(|progress| progress.source.standby_link)),
         }
     }
 
-    fn bucket_divergence(&self, cluster: &Cluster, link: &BucketLink) -> Divergence {
-        let is_in_order =
-            |progress: &&LinkProgress| progress.checks.difference.is_none() && !self.is_copying(link, progress);
-        let in_order = self.links().progress_of(link).filter(is_in_order);
-        let found = in_order.map_or(Divergence::Possible, |progress| self.unchecked(link, progress));
-        self.divergence(cluster, link, found)
+    fn is_equal(&self, link: &BucketLink) -> bool {
+        self.links().progress_of(link).is_some_and(|progress| {
+            progress.checks.difference.is_none()
+                && !self.is_copying(link, progress)
+                && !self.is_unchecked(link, progress)
+        })
     }
 
-    /// `found` is what the link's reports show.
-    fn divergence(&self, cluster: &Cluster, link: &Link, found: Divergence) -> Divergence {
-        let order = link.order.filter(|order| order.version > link.declared);
-        if link.role != LinkRole::Standby {
-            Divergence::Harmless
-        } else if !cluster.is_current() {
-            Divergence::Possible
-        } else if order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both)) {
-            Divergence::Harmless
-        } else {
-            found
-        }
-    }
-
-    /// How a standby may differ from its source without its link noticing that.
-    pub(crate) fn unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> Divergence {
+    /// Whether a standby may differ from its source without its link noticing that.
+    pub(crate) fn is_unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> bool {
         let is_compared = self.equal_as(link, progress).is_some() || planted(Mutant::StandbyNotCompared);
         let is_unwritten_hub = || {
             self.has_other_source(progress)
                 && (self.is_standby_since_first_link(&link.bucket) || planted(Mutant::HubBelieved))
         };
-        if link.role != LinkRole::Standby || is_compared || is_unwritten_hub() {
-            Divergence::Harmless
-        } else {
-            Divergence::Possible
-        }
+        link.role == LinkRole::Standby && !is_compared && !is_unwritten_hub()
     }
 
     fn has_other_source(&self, progress: &LinkProgress) -> bool {
@@ -138,6 +119,13 @@ impl Catalog {
         let mut answered = reports.filter(|link| link.source_cluster.is_some());
         since.is_some_and(|since| answered.all(|link| link.created >= since))
     }
+}
+
+/// `is_equal` is what the link's reports show.
+fn may_differ(cluster: &Cluster, link: &Link, is_equal: bool) -> bool {
+    let order = link.order.filter(|order| order.version > link.declared);
+    let keeps_both = order.is_some_and(|order| order.task == LinkTask::Repair(Keep::Both));
+    link.role == LinkRole::Standby && !(cluster.is_current() && (is_equal || keeps_both))
 }
 
 /// See [`SourceLink::pairing`].

@@ -7,14 +7,14 @@ use annulus_causality::{
 };
 use annulus_coordinator::Keep;
 use annulus_coordinator::{
-    Agreed, Asked, Barrier, Confirmed, Covers, Divergence, Durability, FollowRequest, Followed, FollowedPage, Follower,
-    HeldKeys, Inventory, InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask,
+    Agreed, Asked, Barrier, Confirmed, Covers, Durability, FollowRequest, Followed, FollowedPage, Follower, HeldKeys,
+    Inventory, InventoryRequest, InventoryWish, Link, LinkCounts, LinkName, LinkOrder, LinkRole, LinkTask,
     ListedBucket, Listing, LogEnd, Losses, Mark, Mode, NoPage, Pairing, SharedSettings, SourceCredentials, SourceFacts,
     SourceLink, Verified,
 };
 use annulus_protocol::{
     BucketRecord, CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord,
-    Message, SourceRole, StandbyLink,
+    Message, Passed, SourceRole, StandbyLink,
 };
 use annulus_ring::{Bucket, Key, NodeId};
 use proptest::collection::vec;
@@ -125,6 +125,14 @@ fn progress() -> LinkProgress {
             reach: Reach(vec![(Origin(1), 1_700_000_000_000)]),
         },
         is_part: false,
+        handovers: 3,
+        passed: Some(Passed {
+            link_version: 9,
+            basis: CheckBasis::default(),
+            token: "pass".to_owned(),
+            next_key: "fay".into(),
+            compared: 6,
+        }),
     }
 }
 
@@ -140,7 +148,7 @@ pub(crate) fn cluster_samples() -> [Message; 3] {
         version: 10,
         declared: 9,
         links_version: 10,
-        unchecked: Divergence::Possible,
+        unchecked: true,
         standby_link: Some(StandbyLink {
             pairing: Pairing::With(4),
             declared: 8,
@@ -221,7 +229,7 @@ fn inventories_match_the_golden_files() {
             is_standby: true,
             leads_back: false,
             knows_source: false,
-            divergence: Divergence::Possible,
+            may_differ: true,
             pairing: None,
         }],
         may_lack_links: false,
@@ -364,7 +372,7 @@ fn the_bodies_between_clusters_match_their_golden_files() {
                 is_standby: false,
                 leads_back: true,
                 knows_source: true,
-                divergence: Divergence::Harmless,
+                may_differ: false,
                 pairing: Some(Pairing::With(7)),
             }],
             reach: Reach(vec![(Origin(3), 1_600_000_000_000)]),
@@ -423,14 +431,35 @@ fn the_short_records_of_data_format_5_are_read() {
         LinkRecord::decode(&mut reader("short/link")),
         Ok(LinkRecord { link, ..record() })
     );
-    let (checks, source, is_part) = Default::default();
+    let (checks, source, is_part, handovers, passed) = Default::default();
     let expected = LinkProgress {
         checks,
         source,
         is_part,
+        handovers,
+        passed,
         ..progress()
     };
     assert_eq!(LinkProgress::decode(&mut reader("short/progress")), Ok(expected));
+}
+
+#[test]
+fn the_progress_of_data_format_6_is_read() {
+    let reader = |name| Reader::new(bytes_of(name).into());
+    let (handovers, passed) = Default::default();
+    let expected = LinkProgress {
+        handovers,
+        passed,
+        ..progress()
+    };
+    assert_eq!(LinkProgress::decode(&mut reader("short/progress-6")), Ok(expected));
+    let [Message::ClusterProgress { report, .. }, ..] = cluster_samples() else {
+        unreachable!()
+    };
+    assert_eq!(
+        ClusterProgress::decode(&mut reader("short/cluster-progress-6")),
+        Ok(*report)
+    );
 }
 
 #[test]

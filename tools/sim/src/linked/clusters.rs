@@ -62,6 +62,8 @@ pub(super) struct Clusters {
     last_call: u64,
     /// Each cut, as source and follower. It may be there several times.
     cuts: Vec<(usize, usize)>,
+    /// A cluster, and the one node of it that reaches no other cluster.
+    pub(super) walled_in: Option<(usize, usize)>,
     distance: Nanos,
     rng: StdRng,
 }
@@ -99,6 +101,7 @@ impl Clusters {
             callers: BTreeMap::new(),
             last_call: CALL_NUMBERS,
             cuts: Vec::new(),
+            walled_in: None,
             distance: links.distance,
             rng: StdRng::seed_from_u64(plan.seed ^ 0xc105),
         }
@@ -222,10 +225,13 @@ impl Clusters {
 
     fn on_crossing(&mut self, crossing: Crossing) {
         let (Crossing::Request { call, .. } | Crossing::Answer { call, .. } | Crossing::Silence { call }) = crossing;
-        let Some(&Caller { source, cluster, .. }) = self.callers.get(&call) else {
+        let Some(&Caller {
+            source, cluster, node, ..
+        }) = self.callers.get(&call)
+        else {
             return;
         };
-        let is_cut = self.cuts.contains(&(source, cluster));
+        let is_cut = self.cuts.contains(&(source, cluster)) || self.walled_in == Some((cluster, node));
         match crossing {
             Crossing::Silence { .. } => self.end_call(call, Err("it has sent nothing".to_owned())),
             // Some networks lose packets silently, and others refuse them.

@@ -22,7 +22,7 @@ use annulus_ring::Bucket;
 
 use self::accounts::CopiedAccounts;
 use self::declarations::{Declarations, Rule};
-use self::parts::{KnownSource, Parts};
+use self::parts::Parts;
 use crate::catalog::{Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
@@ -317,11 +317,7 @@ impl ClusterRunner {
         if !self.is_answering {
             return;
         }
-        let source = KnownSource {
-            address: self.address,
-            standby_link: self.progress.standby_link,
-        };
-        self.parts.give_turns(tools, source);
+        self.parts.give_turns(tools, self.address, &self.progress);
         if let Step::Paused { until } = &mut self.step
             && self.parts.awaits_confirmation()
         {
@@ -406,6 +402,11 @@ impl Runs for ClusterRunner {
 
     fn each_second(&mut self, tools: &mut Tools<'_>) {
         self.report(&mut tools.control);
+    }
+
+    fn hand_over(&mut self, control: &mut Control<'_>) {
+        self.progress.handovers += 1;
+        self.publish(control);
     }
 
     fn stop(&mut self, control: &mut Control<'_>) {

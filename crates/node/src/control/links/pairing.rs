@@ -6,7 +6,7 @@
 //!
 //! An uninterrupted link does not wait, because it must bring the last writes of an old primary.
 
-use annulus_coordinator::{Divergence, Link, LinkRole, Pairing, SourceLink};
+use annulus_coordinator::{Link, LinkRole, Pairing, SourceLink};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::StandbyLink;
 
@@ -78,8 +78,7 @@ impl Encounter<'_> {
     }
 
     fn reason_to_wait(&self, pairing: Option<Pairing>) -> Option<(&SourceLink, &'static str)> {
-        let may_differ =
-            |back: &SourceLink| back.divergence == Divergence::Possible && pairing != Some(Pairing::With(back.created));
+        let may_differ = |back: &SourceLink| back.may_differ && pairing != Some(Pairing::With(back.created));
         let unknown = self.standbys().find(|back| !back.knows_source);
         let why = if self.own_standbys().any(may_differ) {
             MAY_DIFFER

@@ -131,6 +131,8 @@ impl Runner {
             checks: LinkChecks::default(),
             source: KnownSource::default(),
             is_part: link.is_part(),
+            handovers: 0,
+            passed: None,
         });
         debug_assert_eq!(
             progress.source_bucket, link.source_bucket,
@@ -359,6 +361,11 @@ impl Runs for Runner {
 
     fn each_second(&mut self, tools: &mut Tools<'_>) {
         self.report(&mut tools.control);
+    }
+
+    fn hand_over(&mut self, control: &mut Control<'_>) {
+        self.progress.handovers += 1;
+        self.publish(control);
     }
 
     fn stop(&mut self, control: &mut Control<'_>) {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::Link;
+use annulus_causality::Instant;
+use annulus_coordinator::{Link, SourceAnswer};
 
 use crate::catalog::wall_ms_of;
 use crate::cluster::Cluster;
@@ -14,6 +15,30 @@ use crate::outbox::Outbox;
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// A node that takes over first waits so long for the last report of its predecessor.
 const TAKEOVER: Duration = Duration::from_millis(500);
+
+/// A node whose calls have all failed for so long leaves the link to the next one. Only its own way to the source may be broken.
+const HANDOVER: Duration = Duration::from_secs(15);
+/// It first tries each address, and so many further calls. The next node begins with full pages again, which may be what fails.
+const CALLS_WITH_SMALLER_PAGES: usize = 5;
+
+/// Since when all calls of a link have failed, and how many these are.
+#[derive(Debug, Default)]
+pub(super) struct Silence(Option<(Instant, usize)>);
+
+impl Silence {
+    pub(super) fn note(&mut self, result: &Result<SourceAnswer, String>, now: Instant) {
+        let (since, calls) = self.0.unwrap_or((now, 0));
+        self.0 = result.is_err().then_some((since, calls + 1));
+    }
+
+    /// Whether another node should try. If so, it begins to count again.
+    pub(super) fn take_if_long(&mut self, link: &Link, now: Instant) -> bool {
+        let enough = link.from.len() + CALLS_WITH_SMALLER_PAGES;
+        self.0
+            .take_if(|(since, calls)| *calls >= enough && *since + HANDOVER <= now)
+            .is_some()
+    }
+}
 
 pub(super) fn url_of(link: &Link, address: usize) -> &str {
     link.from.get(address).map_or("", String::as_str)

@@ -65,7 +65,7 @@ pub(super) fn link_view(cluster: &Cluster, catalog: &Catalog, store: &Store, lin
             unheard
         },
         warning: report.warning,
-        node: runner_of(cluster, store, name).map(|node| cluster.name_of(node)),
+        node: runner_of(cluster, catalog, store, link).map(|node| cluster.name_of(node)),
         source_cluster: report.source_cluster,
         current_at_ms: report.current_at_ms,
         counts: report.counts,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Agreed, Confirmed};
-use annulus_protocol::{ClusterProgress, StandbyLink};
+use annulus_protocol::ClusterProgress;
 use annulus_ring::Bucket;
 
 use crate::catalog::{DeclaredLink, MAX_PARTS};
@@ -35,13 +35,6 @@ const SWEEP_STEP: Duration = Duration::from_millis(50);
 const CONFIRM: Duration = Duration::from_secs(1);
 /// The tokens of one request have about so many bytes at most.
 const CONFIRMED_BYTES: usize = 512 << 10;
-
-/// What the whole link knows of its source. See [`Turn`].
-#[derive(Clone, Copy, Debug)]
-pub(super) struct KnownSource {
-    pub(super) address: usize,
-    pub(super) standby_link: Option<StandbyLink>,
-}
 
 #[derive(Debug)]
 pub(super) struct Part {
@@ -293,7 +286,7 @@ impl Parts {
     }
 
     /// Begins the turns that are due.
-    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, source: KnownSource) {
+    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, address: usize, whole: &ClusterProgress) {
         let now = tools.control.cluster.now();
         while self.next_turn().is_some_and(|at| at <= now)
             && let Some((at, bucket)) = self.queue.pop_first()
@@ -316,8 +309,8 @@ impl Parts {
             let due = self.queue.iter().take(MAX_BUSY).filter(|(at, _)| *at <= now).count();
             let turn = Turn {
                 sharers: (1 + self.busy.len() + due).min(MAX_BUSY),
-                address: source.address,
-                standby_link: source.standby_link,
+                address,
+                standby_link: whole.standby_link,
                 longest_wait: if may_wait { HEARTBEAT } else { Duration::ZERO },
             };
             part.runner.take_turn(tools, turn);

@@ -82,8 +82,12 @@ impl ClusterRunner {
         }
     }
 
-    fn publish(&mut self, control: &mut Control<'_>) {
+    pub(super) fn publish(&mut self, control: &mut Control<'_>) {
         self.progress.version = control.store.version_after(control.cluster, self.progress.version);
+        self.progress.handovers = self
+            .progress
+            .handovers
+            .max(control.catalog.links().handovers(&self.link));
         self.reported_at = control.cluster.now();
         for peer in control.cluster.reachable_others() {
             let (link, report) = (self.link.name.clone(), Box::new(self.progress.clone()));
@@ -155,9 +159,7 @@ impl ClusterRunner {
             .any(|runner| runner.progress().checks.difference.is_some());
         let unchecked = self
             .runners()
-            .map(|runner| catalog.unchecked(runner.link(), runner.progress()))
-            .max()
-            .unwrap_or_default();
+            .any(|runner| catalog.is_unchecked(runner.link(), runner.progress()));
         let buckets = self
             .runners()
             .filter(|runner| !self.declarations.is_deleted(runner.bucket()))

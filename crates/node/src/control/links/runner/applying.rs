@@ -297,7 +297,7 @@ impl Runner {
         self.progress.checks.is_copy_in_order &= page.refused.is_empty() && self.check.is_some();
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.
-            self.progress.checks.is_due = true;
+            (self.progress.checks.is_due, self.progress.passed) = (true, None);
             let only_these = || Check::new(Aim::Guard, self.progress.checks.basis, Pass::Over);
             let check = self.check.get_or_insert_with(only_these);
             check.suspect(control.cluster.now(), page.refused.into_keys().collect());
@@ -365,6 +365,10 @@ impl Runner {
             since: Some(page.token),
             next_key,
         });
+        if check.pass != Pass::Over {
+            check.rest(cluster.now());
+        }
+        self.progress.passed = check.passed(self.link.version).or(self.progress.passed.take());
         self.progress.checks.hindrance = None;
     }
 

@@ -87,9 +87,10 @@ impl Runner {
         if self.needs_barrier(now) && is_traced && self.barrier.is_none() {
             return Some((Errand::Ends, asking(Asked::Ends)));
         }
-        let check = self.check.as_mut().filter(|check| !check.is_postponed(now))?;
+        let check = self.check.as_mut().filter(|check| check.pause_left(now).is_zero())?;
         let may_compare = is_traced && check.may_go_on() && matches!(check.pass, Pass::At { .. });
         let Some(suspects) = check.due_suspects(now, self.check_size.held_keys()) else {
+            check.page_began = now;
             return may_compare.then(|| (Errand::Compare, HeldKeys::default()));
         };
         let held = HeldKeys {
@@ -237,7 +238,7 @@ impl Runner {
     fn wait_for(&self, errand: Errand, now: Instant) -> Duration {
         match &self.check {
             _ if errand != Errand::Follow || !self.is_answering => Duration::ZERO,
-            Some(check) if self.pass().is_some() && !check.is_postponed(now) => Duration::ZERO,
+            Some(check) if self.pass().is_some() => check.pause_left(now).min(SHORT_WAIT),
             Some(_) => SHORT_WAIT,
             // After a failure or a copy, learn at once that the link has caught up.
             None if self.progress.is_copying => Duration::ZERO,

@@ -1,4 +1,4 @@
-//! One check of a link: a pass over all keys, and the keys that it has to look at again. It has no effects, and is lost with its runner.
+//! One check of a link: a pass over all keys, and the keys that it has to look at again. It has no effects.
 //!
 //! A key that differs is only a *suspect* at first. An owner on either side may be behind, or the link may not have read its last change.
 //! So the link asks for it again, from all owners at the source. It counts only if it still differs then.
@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_coordinator::Verified;
 use annulus_coordinator::{Difference, Keep};
-use annulus_protocol::CheckBasis;
+use annulus_protocol::{CheckBasis, Passed};
 use annulus_ring::Key;
 use annulus_sorting::Order as _;
 use bytes::Bytes;
@@ -116,6 +116,8 @@ pub(super) struct Check {
     /// From this time on, a suspect needs the ends of the logs. Each review says so anew.
     barrier_due: Option<Instant>,
     resumes_at: Instant,
+    /// When the pass began to read its last page.
+    pub(super) page_began: Instant,
 }
 
 fn hash(key: &Key) -> u64 {
@@ -137,7 +139,28 @@ impl Check {
             caught_up_at: Instant::ZERO,
             barrier_due: None,
             resumes_at: Instant::ZERO,
+            page_began: Instant::ZERO,
         }
+    }
+
+    /// Goes on after the keys that another check has found in order.
+    pub(super) fn skip(&mut self, passed: Passed) {
+        let (since, next_key) = (Some(passed.token), passed.next_key);
+        (self.pass, self.tally.compared) = (Pass::At { since, next_key }, passed.compared);
+    }
+
+    /// How far the pass is, unless some key may differ.
+    pub(super) fn passed(&self, link_version: u64) -> Option<Passed> {
+        let Pass::At { since, next_key } = &self.pass else {
+            return None;
+        };
+        Some(Passed {
+            link_version,
+            basis: self.basis,
+            token: since.clone().filter(|_| self.standings.is_empty())?,
+            next_key: next_key.clone(),
+            compared: self.tally.compared,
+        })
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -180,8 +203,13 @@ impl Check {
         (self.resumes_at, self.barrier_due) = (now + STOPPED, None);
     }
 
-    pub(super) fn is_postponed(&self, now: Instant) -> bool {
-        now < self.resumes_at
+    /// Rests for as long as the last page has taken. So a pass reads at most half of the time, and less often while a cluster is busy.
+    pub(super) fn rest(&mut self, now: Instant) {
+        self.resumes_at = now + now.saturating_duration_since(self.page_began);
+    }
+
+    pub(super) fn pause_left(&self, now: Instant) -> Duration {
+        self.resumes_at.saturating_duration_since(now)
     }
 
     pub(super) fn on_caught_up(&mut self, asked: Instant) {

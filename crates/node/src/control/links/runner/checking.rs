@@ -46,7 +46,12 @@ impl Runner {
     pub(super) fn doubt(&mut self) {
         let checks = &mut self.progress.checks;
         (checks.is_doubted, checks.is_due, checks.is_copy_in_order) = (true, true, false);
-        self.check = None;
+        self.drop_check();
+    }
+
+    /// The next check begins with the first key.
+    pub(super) fn drop_check(&mut self) {
+        (self.check, self.progress.passed) = (None, None);
     }
 
     /// Ends a check that is finished, and begins one that is due.
@@ -76,14 +81,20 @@ impl Runner {
             (self.progress.position, self.progress.is_copying) = (LinkPosition::Beginning, true);
         }
         self.progress.checks.is_due = true;
-        self.check = Some(Check::new(aim, basis, Pass::BEGINNING));
+        let check = self.check.insert(Check::new(aim, basis, Pass::BEGINNING));
+        self.progress
+            .passed
+            .take_if(|passed| (passed.link_version, passed.basis) != (self.link.version, basis));
+        if let Some(passed) = self.progress.passed.clone() {
+            check.skip(passed);
+        }
     }
 
     /// The first page of a copy has arrived. The copy looks at all keys, so it can be the pass of a check.
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
-        self.progress.checks.is_copy_in_order = true;
+        (self.progress.checks.is_copy_in_order, self.progress.passed) = (true, None);
         if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) {
             self.check = Some(Check::new(
                 Aim::Guard,
@@ -111,6 +122,7 @@ impl Runner {
     }
 
     fn conclude(&mut self, control: &mut Control<'_>, check: Check) {
+        self.progress.passed = None;
         let checks = &mut self.progress.checks;
         checks.is_doubted = check.has_unproven || (checks.is_doubted && check.first.is_some());
         checks.hindrance = None;

@@ -41,6 +41,13 @@ impl Runner {
     pub(crate) fn next_report(&mut self, control: &mut Control<'_>) -> LinkProgress {
         self.progress.version = control.store.version_after(control.cluster, self.progress.version);
         self.progress.by = control.cluster.me();
+        if !self.link.is_part() {
+            // Otherwise the last report of a former runner would take the link back.
+            self.progress.handovers = self
+                .progress
+                .handovers
+                .max(control.catalog.links().handovers(&self.link));
+        }
         self.reported_at = control.cluster.now();
         self.progress.clone()
     }

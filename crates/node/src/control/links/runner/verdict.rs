@@ -43,7 +43,7 @@ impl Runner {
             .bucket_config(control.cluster, &self.link.bucket)
             .conflicts;
         if conflicts == followed.conflicts && std::mem::take(&mut self.progress.checks.lacks_values) {
-            self.check = None;
+            self.drop_check();
             return self.copy_again(false);
         }
         let has_lost_place = followed.page.is_err() && errand == Errand::Follow;
@@ -72,7 +72,7 @@ impl Runner {
                 control.outbox.warn_once("link copies", text);
             }
             (Errand::Compare | Errand::Review | Errand::Ends, Err(_)) => {
-                self.check = None;
+                self.drop_check();
                 return Verdict::AskAgain;
             }
         }
