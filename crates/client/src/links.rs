@@ -6,13 +6,14 @@ use annulus_api::{ALL_BUCKETS, Link, LinkSettings, Links};
 use bytes::{Bytes, BytesMut};
 use http::{Method, header::CONTENT_TYPE};
 use http_body_util::BodyExt;
+use tokio::time::Instant;
 
 use crate::{
     call::{Call, Kind},
     client::Client,
     error::{Cause, Error},
     path,
-    transport::{MAX_ANSWER_BYTES, Transport, innermost},
+    transport::{MAX_ANSWER_BYTES, Transport, innermost, retry_after},
 };
 
 /// What [`Client::repair_link`] does with a key that differs.
@@ -110,7 +111,7 @@ impl Client {
 
     /// Sends the request of a link to its source, and returns the body of the answer. `None` stands for all buckets. Only nodes need this.
     ///
-    /// The answer may take any time, as long as some of it arrives within each `silence`.
+    /// The answer may take any time, as long as 1 KiB of it arrives within each `silence`. `on_pause` gets the `Retry-After` of a refusal.
     ///
     /// # Errors
     /// Also if the answer has another media type than the request.
@@ -121,6 +122,7 @@ impl Client {
         media_type: &'static str,
         body: Bytes,
         silence: Duration,
+        on_pause: impl FnOnce(Duration),
     ) -> Result<Bytes, Error> {
         let operation = format!("follow {}", bucket.unwrap_or(ALL_BUCKETS));
         let bucket = bucket.map(path::bucket).transpose();
@@ -128,19 +130,28 @@ impl Client {
         let path = bucket.map_or("/v1/follow".to_owned(), |bucket| format!("/v1/follow/{bucket}"));
         let call = Call::new(operation, Method::POST, path);
         let call = call.kind(Kind::Stream).body(media_type, body);
-        let reply = self.transport.succeed(call).await?;
+        let reply = self.transport.call(call).await?;
+        if !reply.status.is_success() {
+            on_pause(retry_after(&reply.headers));
+            return Err(reply.refused());
+        }
         let failed = |cause| Error::at(&reply.operation, &reply.node, cause);
         let is_expected = reply.headers.get(CONTENT_TYPE).is_some_and(|sent| sent == media_type);
         let Some(mut stream) = reply.stream.filter(|_| is_expected) else {
             return Err(failed(Cause::Unreadable("it has another media type".to_owned())));
         };
         let mut body = BytesMut::new();
-        while let Some(frame) = tokio::time::timeout(silence, stream.frame())
+        let mut deadline = Instant::now() + silence;
+        while let Some(frame) = tokio::time::timeout_at(deadline, stream.frame())
             .await
             .map_err(|_| failed(Cause::TimedOut(silence)))?
         {
             let frame = frame.map_err(|error| failed(Cause::Lost(innermost(&error))))?;
+            let before = body.len();
             body.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if body.len() / 1024 > before / 1024 {
+                deadline = Instant::now() + silence;
+            }
             if body.len() > MAX_ANSWER_BYTES {
                 return Err(failed(Cause::Unreadable(format!(
                     "it has more than {MAX_ANSWER_BYTES} bytes"

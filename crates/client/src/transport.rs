@@ -304,7 +304,7 @@ fn may_have_written(attempt: &Result<Reply, Cause>) -> bool {
     }
 }
 
-fn retry_after(headers: &HeaderMap) -> Duration {
+pub(crate) fn retry_after(headers: &HeaderMap) -> Duration {
     let Some(value) = headers.get(RETRY_AFTER) else {
         return Duration::ZERO;
     };

@@ -128,7 +128,7 @@ pub struct SourceFacts {
     pub is_declared: bool,
     /// The links of its bucket.
     pub links: Vec<SourceLink>,
-    /// Whether the node that answers may have missed a link, because it reaches no majority, or a region is away.
+    /// Whether the node that answers may have missed a link, because it does not know that it has all decisions.
     pub may_lack_links: bool,
     /// How far its bucket has got the writes of other origins.
     pub reach: Reach,
@@ -163,23 +163,10 @@ pub struct SourceLink {
     pub leads_back: bool,
     /// Whether it has ever reached its source. Until then, it cannot know whether it leads back.
     pub knows_source: bool,
-    /// Whether its bucket may have writes or deletes that nobody expects of a standby.
-    pub divergence: Divergence,
+    /// Whether it is a standby that may have writes or deletes of its own, or the node that answers cannot know. A new link would bring them.
+    pub may_differ: bool,
     /// For a link that is no standby, if its source is or was a standby of this bucket.
     pub pairing: Option<Pairing>,
-}
-
-/// Whether a standby may have writes or deletes of its own, which a new link from it would bring to its source. The greatest is the worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Divergence {
-    /// A comparison has found none, an operator keeps them, or the link is no standby.
-    #[default]
-    Harmless,
-    /// It has several sources, so it equals none of them. But it has refused writes since its first link, so its clients can have deleted
-    /// only values that they wrote.
-    OnlyOwnValues,
-    /// It may, or the node that answers cannot know.
-    Possible,
 }
 
 /// What a link knows of the standby link in the other direction.
@@ -189,8 +176,6 @@ pub enum Pairing {
     Awaited(u64),
     /// The link runs while its source has the one with this [`SourceLink::created`].
     With(u64),
-    /// It was removed.
-    Removed,
 }
 
 /// When nodes of a cluster have lost data. Each loss gets a greater number than those before it, and 0 means none.
@@ -412,8 +397,7 @@ impl SourceFacts {
 impl SourceLink {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.created);
-        out.extend([self.is_standby, self.leads_back, self.knows_source].map(u8::from));
-        self.divergence.encode(out);
+        out.extend([self.is_standby, self.leads_back, self.knows_source, self.may_differ].map(u8::from));
         out.push(u8::from(self.pairing.is_some()));
         if let Some(pairing) = self.pairing {
             pairing.encode(out);
@@ -426,33 +410,9 @@ impl SourceLink {
             is_standby: flag(reader)?,
             leads_back: flag(reader)?,
             knows_source: flag(reader)?,
-            divergence: Divergence::decode(reader)?,
+            may_differ: flag(reader)?,
             pairing: flag(reader)?.then(|| Pairing::decode(reader)).transpose()?,
         })
-    }
-}
-
-impl Divergence {
-    /// Appends the encoding to `out`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(match self {
-            Divergence::Harmless => 0,
-            Divergence::Possible => 1,
-            Divergence::OnlyOwnValues => 2,
-        });
-    }
-
-    /// Decodes a divergence.
-    ///
-    /// # Errors
-    /// If the bytes are not one.
-    pub fn decode(reader: &mut Reader) -> Result<Divergence, DecodeError> {
-        match reader.u8("divergence")? {
-            0 => Ok(Divergence::Harmless),
-            1 => Ok(Divergence::Possible),
-            2 => Ok(Divergence::OnlyOwnValues),
-            _ => Err(reader.malformed("divergence")),
-        }
     }
 }
 
@@ -460,12 +420,11 @@ impl Pairing {
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let (tag, created) = match *self {
-            Pairing::Awaited(created) => (0, Some(created)),
-            Pairing::With(created) => (1, Some(created)),
-            Pairing::Removed => (2, None),
+            Pairing::Awaited(created) => (0, created),
+            Pairing::With(created) => (1, created),
         };
         out.push(tag);
-        created.into_iter().for_each(|created| put_varint(out, created));
+        put_varint(out, created);
     }
 
     /// Decodes a pairing.
@@ -476,7 +435,8 @@ impl Pairing {
         match reader.u8("pairing")? {
             0 => reader.varint("link").map(Pairing::Awaited),
             1 => reader.varint("link").map(Pairing::With),
-            2 => Ok(Pairing::Removed),
+            // In data format 6, this stands for a link that is gone. No link was created at 0.
+            2 => Ok(Pairing::With(0)),
             _ => Err(reader.malformed("pairing")),
         }
     }

@@ -8,6 +8,7 @@ mod account;
 mod backup;
 mod changes;
 mod consumer;
+mod difference;
 mod explanation;
 mod failure;
 mod feed_position;
@@ -46,12 +47,13 @@ pub use changes::{
     Rendered, Since, Values,
 };
 pub use consumer::{Consumer, ConsumerName, ConsumerNameError, ConsumerSpec, ConsumerView};
+pub use difference::{Caution, Demand, Difference, Doubt, Keep, Receiver};
 pub use explanation::{CopyState, Explanation, OwnerCopy, VersionState, VersionView};
 pub use failure::{Failure, Outcome};
 pub use feed_position::{FeedPosition, Place, SiblingsSeen};
 pub use follow::{
-    Barrier, Divergence, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, Pairing,
-    SourceAnswer, SourceFacts, SourceLink, SourceRequest,
+    Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, Pairing, SourceAnswer,
+    SourceFacts, SourceLink, SourceRequest,
 };
 pub use inventory::{
     Agreed, Confirmed, Inventory, InventoryRequest, InventoryWish, ListedBucket, Listing, LogEnd, Mark, SharedSettings,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_api::ALL_BUCKETS;
-use annulus_causality::Keep;
 use annulus_ring::{Bucket, BucketError, Key, NameFlaw};
+
+use crate::difference::Keep;
 
 /// A link has at most this many addresses of its source. It needs only one that answers.
 pub const MAX_SOURCE_ADDRESSES: usize = 16;
@@ -105,11 +106,11 @@ pub struct Link {
     pub covers: Covers,
     /// Whether it copies the source's accounts. Only one that covers a cluster can.
     pub accounts: bool,
-    /// See [`Caution::trusts_imports`](annulus_causality::Caution::trusts_imports).
+    /// See [`Caution::trusts_imports`](crate::Caution::trusts_imports).
     pub trusts_imports: bool,
     /// Whether clients may write.
     pub role: LinkRole,
-    /// The version at which the link got its role. 0 in a stored record that does not say.
+    /// Orders the records of data format 6, which nodes could write at the same time: the version at which the link got its role, or 0.
     pub role_since: u64,
     /// For a standby: the version since which its buckets have refused writes without a break, by this link or earlier ones. `None` in
     /// a stored record that does not say.

@@ -1,12 +1,13 @@
 //! Requests about keys and buckets, and their results, as plain values. The HTTP server exchanges them with the node, and nodes forward
 //! them to each other.
 
+use crate::difference::Caution;
 use crate::transaction::Idempotency;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use annulus_causality::{CausalContext, Caution, Change, ConflictPolicy, Count, Export, Version};
+use annulus_causality::{CausalContext, Change, ConflictPolicy, Count, Export, Version};
 use annulus_ring::{Bucket, Key, Placement, Regions};
 use bytes::Bytes;
 

@@ -3,12 +3,13 @@
 //! [`Request::policy`] and [`Rights::filter_answer`] have no wildcard. So a new request does not compile until somebody has decided who may send
 //! it, whether it writes, and whether the audit log shows it.
 
+use crate::difference::Difference;
 use crate::transaction::{Transacted, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_api as api;
-use annulus_causality::{CausalContext, Difference, MergeEffect};
+use annulus_causality::{CausalContext, MergeEffect};
 use annulus_ring::{Bucket, Key};
 
 use crate::{

@@ -28,7 +28,7 @@ pub(crate) use self::access::account_view;
 pub(crate) use self::buckets::default_config;
 pub(crate) use self::link_reports::{MAX_PARTS, QUIET_CHECKPOINT};
 use self::links::KnownLinks;
-pub(crate) use self::links::{BucketLink, ClusterLink};
+pub(crate) use self::links::{BucketLink, DeclaredLink};
 pub(crate) use self::seals::why_sealed;
 use crate::outbox::Outbox;
 use crate::stored::{Lookup, OpenError};

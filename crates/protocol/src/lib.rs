@@ -41,7 +41,7 @@ pub use handshake::{Handshake, HandshakeError, MAGIC, MAX_REASON_BYTES, Opening,
 pub use heartbeat::{Heartbeat, MAX_HEARTBEAT_BYTES};
 pub use inspect::{Finding, KeyFinding, Outline, Question, SizeSample, VersionOutline};
 pub use links::{
-    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole,
+    CheckBasis, ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Passed, SourceRole,
     StandbyLink, origin_of,
 };
 pub use message::{

@@ -1,7 +1,7 @@
 //! What the nodes of a cluster tell each other about its links to other clusters.
 
 use annulus_causality::{Origin, Reach};
-use annulus_coordinator::{Divergence, Link, LinkCounts, LinkName, Pairing, Verified};
+use annulus_coordinator::{Link, LinkCounts, LinkName, Pairing, Verified};
 use annulus_membership::ClusterId;
 use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
@@ -127,6 +127,25 @@ pub struct LinkProgress {
     pub source: KnownSource,
     /// Whether the link covers a cluster.
     pub is_part: bool,
+    /// How often a node has left the link to the next one, because it could not reach the source. It only grows. A part has 0.
+    pub handovers: u64,
+    /// Where an interrupted check goes on.
+    pub passed: Option<Passed>,
+}
+
+/// The keys that a check has found in order: all before `next_key`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Passed {
+    /// The [`LinkRecord::version`] of the link that has checked them.
+    pub link_version: u64,
+    /// What the check covers.
+    pub basis: CheckBasis,
+    /// The token of its last page.
+    pub token: String,
+    /// The first key that is left.
+    pub next_key: Bytes,
+    /// How many keys it has compared.
+    pub compared: u64,
 }
 
 /// How a link for all buckets is doing. The node that runs it tells all others. Each of its buckets has a [`LinkProgress`] too.
@@ -140,8 +159,8 @@ pub struct ClusterProgress {
     pub declared: u64,
     /// The last change of any link that the report has taken into account.
     pub links_version: u64,
-    /// How the buckets that are not compared with the source may differ from it.
-    pub unchecked: Divergence,
+    /// Whether some bucket may differ from the source without being compared with it.
+    pub unchecked: bool,
     /// The ID of the source's cluster, once it has answered.
     pub source_cluster: Option<String>,
     /// See [`KnownSource::standby_link`].
@@ -172,6 +191,8 @@ pub struct ClusterProgress {
     pub buckets: u64,
     /// See [`LinkView::left_out`](annulus_coordinator::LinkView::left_out).
     pub left_out: Vec<Bucket>,
+    /// See [`LinkProgress::handovers`].
+    pub handovers: u64,
 }
 
 /// What a link's checks have found, and which are due. A check compares all keys of the bucket with the source.

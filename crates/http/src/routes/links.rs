@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use annulus_api::{self as api, routes::Verb};
-use annulus_causality::Keep;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{
     Answer, Covers, Failure, LinkName, LinkRequest, LinkSpec, LinkState, LinkTask, LinkView, MAX_SOURCE_ADDRESSES,
     Request, SourceCredentials, Verified,

@@ -102,7 +102,7 @@ impl Catalog {
     /// [`Failure::KeysLeftOut`] if clients must not use the bucket.
     pub(crate) fn check_has_keys(&self, bucket: &Bucket) -> Result<(), Failure> {
         // Most clusters have never had a link, and are spared the search.
-        let was_linked = self.links().records().names() > 0;
+        let was_linked = self.links().has_had_any();
         if was_linked && self.lacks_keys(bucket) && self.links().check_no_standby(bucket).is_ok() {
             let bucket = bucket.to_string();
             return Err(Failure::KeysLeftOut { bucket });

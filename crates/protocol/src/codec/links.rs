@@ -1,20 +1,18 @@
 //! Encodings of links to other clusters.
 
-use annulus_causality::{
-    Caution, DecodeError, Demand, Difference, Doubt, Export, Keep, MergeEffect, Origin, Reach, Reader, put_bytes,
-};
+use annulus_causality::{DecodeError, Export, MergeEffect, Origin, Reach, Reader, put_bytes};
+use annulus_coordinator::{Caution, Demand, Difference, Doubt, Keep};
 use annulus_coordinator::{
-    Covers, Divergence, Link, LinkCounts, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing, SourceCredentials,
-    Verified,
+    Covers, Link, LinkCounts, LinkOrder, LinkRole, LinkTask, LogEnd, Losses, Pairing, SourceCredentials, Verified,
 };
 use annulus_ring::Bucket;
 
 use super::value::{Wire, wire_as, wire_by_itself, wire_enum, wire_struct};
 use crate::links::{
-    ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, SourceRole, StandbyLink,
+    ClusterProgress, KnownSource, LinkChecks, LinkPosition, LinkProgress, LinkRecord, Passed, SourceRole, StandbyLink,
 };
 
-wire_by_itself!(Divergence, Export, Pairing);
+wire_by_itself!(Export, Pairing);
 
 wire_as! { Origin as u64, |origin| origin.0, |number| Some(Origin(number)) }
 
@@ -200,7 +198,16 @@ wire_struct!(LinkProgress {
     counts,
     checks,
     source,
-    is_part
+    is_part,
+    handovers,
+    passed
+});
+wire_struct!(Passed {
+    link_version,
+    basis,
+    token,
+    next_key,
+    compared
 });
 wire_struct!(ClusterProgress {
     created,
@@ -222,5 +229,6 @@ wire_struct!(ClusterProgress {
     verified,
     counts,
     buckets,
-    left_out
+    left_out,
+    handovers
 });

@@ -9,15 +9,18 @@ use crate::groups::Told;
 use crate::links::{CheckBasis, ClusterProgress, LinkProgress, LinkRecord};
 use crate::message::{BucketRecord, ConsumerRecord};
 
-/// The first byte of a stored link or of its progress. All fields follow, as in a message.
+/// The first byte of a stored link. All fields follow, as in a message. The progress of a link has this byte in data format 6.
 const WHOLE: u8 = 11;
+
+/// The first byte of a link's progress.
+const PROGRESS: u8 = 12;
 
 /// The first byte of a record that lacks the last fields. Data formats 5 and 6 have these.
 const SHORT: u8 = 10;
 
 /// Stores records as messages encode them, after a first byte if they have one.
 macro_rules! stored {
-    ($($name:ty $(: $first:expr $(=> $read_short:ident)?)?),+ $(,)?) => { $(
+    ($($name:ty $(: $first:expr $(=> [$($earlier:pat => $read_earlier:ident),+])?)?),+ $(,)?) => { $(
         impl $name {
             /// Appends the encoding for the disk.
             pub fn encode(&self, out: &mut Vec<u8>) {
@@ -32,7 +35,7 @@ macro_rules! stored {
             pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
                 $( match reader.u8("link")? {
                     first if first == $first => {}
-                    $( SHORT => return $read_short(reader), )?
+                    $($( $earlier => return $read_earlier(reader), )+)?
                     _ => return Err(reader.malformed("form of a link")),
                 } )?
                 Self::read(reader, stringify!($name))
@@ -42,7 +45,9 @@ macro_rules! stored {
 }
 
 stored!(AccessRecord, ConsumerRecord, Told);
-stored!(LinkRecord: WHOLE => short_record, LinkProgress: WHOLE => short_progress, ClusterProgress: WHOLE);
+stored!(LinkRecord: WHOLE => [SHORT => short_record]);
+stored!(LinkProgress: PROGRESS => [SHORT => short_progress, WHOLE => progress_of_format_6]);
+stored!(ClusterProgress: PROGRESS => [WHOLE => cluster_progress_of_format_6]);
 
 /// Reads the fields of a struct that are listed before the `;`. The others get their default values.
 macro_rules! read_first {
@@ -69,8 +74,33 @@ fn short_progress(reader: &mut Reader) -> Result<LinkProgress, DecodeError> {
     Ok(read_first!(reader, LinkProgress {
         name, version, by, created, access_hash, bucket, source_bucket, source_cluster, position, is_copying, error,
         unconfirmed, current_at_ms, lag_ms, is_source_promoted, is_source_behind, is_source_restored, source_wall_ms, counts;
-        checks, source, is_part
+        checks, source, is_part, handovers, passed
     }))
+}
+
+fn progress_of_format_6(reader: &mut Reader) -> Result<LinkProgress, DecodeError> {
+    let mut progress = short_progress(reader)?;
+    ((progress.checks, progress.source), progress.is_part) = Wire::read(reader, "progress")?;
+    Ok(progress)
+}
+
+fn cluster_progress_of_format_6(reader: &mut Reader) -> Result<ClusterProgress, DecodeError> {
+    let ((created, version), (declared, links_version)) = Wire::read(reader, "progress")?;
+    // 2 stands for a hub that has taken no writes.
+    let unchecked = reader.u8("progress")? == 1;
+    let rest = read_first!(reader, ClusterProgress {
+        source_cluster, standby_link, source_error, error, warning, is_copying, differs, current_at_ms, lag_ms, order,
+        waits_for, verified, counts, buckets, left_out;
+        created, version, declared, links_version, unchecked, handovers
+    });
+    Ok(ClusterProgress {
+        created,
+        version,
+        declared,
+        links_version,
+        unchecked,
+        ..rest
+    })
 }
 
 /// Data format 6 has a fourth number, which is no longer used.

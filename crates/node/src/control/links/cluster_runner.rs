@@ -11,23 +11,23 @@ mod summary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use annulus_causality::{Instant, Keep};
+use annulus_causality::Instant;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{
     Agreed, Answer, Inventory, InventoryRequest, InventoryWish, LinkTask, Mark, Reply, SourceAnswer, SourceRequest,
 };
 use annulus_metadata::Table;
 use annulus_protocol::ClusterProgress;
-use annulus_ring::{Bucket, NodeId};
+use annulus_ring::Bucket;
 
 use self::accounts::CopiedAccounts;
 use self::declarations::{Declarations, Rule};
-use self::parts::{KnownSource, Parts};
-use crate::catalog::{Catalog, ClusterLink};
+use self::parts::Parts;
+use crate::catalog::{Catalog, DeclaredLink};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::changes;
-use crate::control::links::pairing::{Encounter, has_earlier_values, hear_standby_link};
-use crate::control::links::runner::Runner;
+use crate::control::links::pairing::{Encounter, hear_standby_link};
 use crate::control::links::source::{check_identity, pause_after, takeover_pause, url_of};
 use crate::control::links::{Runs, Tools};
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -39,7 +39,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct ClusterRunner {
-    link: ClusterLink,
+    link: DeclaredLink,
     progress: ClusterProgress,
     reported_at: Instant,
     /// When the parts were last summed up, if all of them were resting then.
@@ -84,7 +84,7 @@ enum OwnBuckets {
 }
 
 impl ClusterRunner {
-    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: ClusterLink) -> ClusterRunner {
+    pub(super) fn start(cluster: &Cluster, catalog: &Catalog, link: DeclaredLink) -> ClusterRunner {
         let until = cluster.now() + takeover_pause(cluster, link.version);
         ClusterRunner {
             progress: ClusterProgress {
@@ -101,7 +101,7 @@ impl ClusterRunner {
             is_answering: false,
             mark: Mark::default(),
             agreed: None,
-            circumstances: (0, catalog.links().records().fingerprint()),
+            circumstances: (0, catalog.metadata().links().fingerprint()),
             own_buckets: OwnBuckets::Unknown,
             arriving: BTreeSet::new(),
             declarations: Declarations::new(link.role),
@@ -111,19 +111,6 @@ impl ClusterRunner {
             lacks_consumers: false,
             link,
         }
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let poll = match self.step {
-            Step::Paused { until } => Some(until),
-            Step::Asking { .. } => None,
-        };
-        let turn = self.parts.next_turn().filter(|_| self.is_answering);
-        [poll, turn, self.parts.next_resumption()].into_iter().flatten().min()
-    }
-
-    pub(super) fn busy_parts(&self) -> impl Iterator<Item = &Runner> {
-        self.parts.busy()
     }
 
     /// The order that is not finished.
@@ -204,9 +191,7 @@ impl ClusterRunner {
 
     fn on_answer(&mut self, tools: &mut Tools<'_>, sent: Now, result: Result<SourceAnswer, String>) {
         let inventory = result.and_then(|answer| match answer {
-            SourceAnswer::Inventory(inventory) => self
-                .check(tools.control.cluster, tools.control.catalog, &inventory)
-                .map(|()| inventory),
+            SourceAnswer::Inventory(inventory) => self.check(tools.control.cluster, &inventory).map(|()| inventory),
             _ => Err("it has sent no buckets".to_owned()),
         });
         if self.parts.on_confirmed(inventory.is_ok(), tools.control.cluster.now()) {
@@ -235,23 +220,25 @@ impl ClusterRunner {
     }
 
     /// Whether anything of this source may be applied.
-    fn check(&mut self, cluster: &Cluster, catalog: &Catalog, inventory: &Inventory) -> Result<(), String> {
+    fn check(&mut self, cluster: &Cluster, inventory: &Inventory) -> Result<(), String> {
         check_identity(cluster, self.progress.source_cluster.as_deref(), &inventory.cluster)?;
         let encounter = Encounter {
-            name: &self.link.name,
             link: &self.link,
             is_new: self.progress.source_cluster.is_none(),
             theirs: &inventory.links,
             needs_more_nodes: inventory.may_lack_links,
-            has_earlier_values: &|back| {
-                let mut buckets = catalog.links().reports().of_buckets().map(|report| &report.bucket);
-                buckets.any(|bucket| has_earlier_values(catalog, bucket, (&inventory.cluster, bucket), back))
-            },
         };
         encounter.check(&mut self.progress.standby_link)
     }
 
     fn on_inventory(&mut self, tools: &mut Tools<'_>, sent: Now, mut inventory: Inventory) -> Result<(), String> {
+        debug_assert!(
+            self.progress
+                .source_cluster
+                .as_ref()
+                .is_none_or(|known| *known == inventory.cluster),
+            "a link follows one cluster"
+        );
         if let Some(accounts) = inventory.accounts.filter(|_| self.link.accounts) {
             let accounts =
                 Table::decode(accounts).map_err(|error| format!("this version cannot read its accounts ({error})"));
@@ -284,7 +271,7 @@ impl ClusterRunner {
         }
         let circumstances = (
             control.store.losses().certain,
-            control.catalog.links().records().fingerprint(),
+            control.catalog.metadata().links().fingerprint(),
         );
         let is_as_before = std::mem::replace(&mut self.circumstances, circumstances) == circumstances;
         for bucket in inventory.changed.iter().flatten() {
@@ -330,11 +317,7 @@ impl ClusterRunner {
         if !self.is_answering {
             return;
         }
-        let source = KnownSource {
-            address: self.address,
-            standby_link: self.progress.standby_link,
-        };
-        self.parts.give_turns(tools, source);
+        self.parts.give_turns(tools, self.address, &self.progress);
         if let Step::Paused { until } = &mut self.step
             && self.parts.awaits_confirmation()
         {
@@ -347,8 +330,21 @@ impl ClusterRunner {
 }
 
 impl Runs for ClusterRunner {
-    fn version(&self) -> (u64, NodeId) {
-        (self.link.version, self.link.by)
+    fn declared(&self) -> &DeclaredLink {
+        &self.link
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let poll = match self.step {
+            Step::Paused { until } => Some(until),
+            Step::Asking { .. } => None,
+        };
+        let turn = self.parts.next_turn().filter(|_| self.is_answering);
+        [poll, turn, self.parts.next_resumption()].into_iter().flatten().min()
+    }
+
+    fn bucket_of_call(&self, call: u64) -> Option<&Bucket> {
+        self.parts.busy().find_map(|part| part.bucket_of_call(call))
     }
 
     fn has_called(&self, call: u64) -> bool {
@@ -406,6 +402,11 @@ impl Runs for ClusterRunner {
 
     fn each_second(&mut self, tools: &mut Tools<'_>) {
         self.report(&mut tools.control);
+    }
+
+    fn hand_over(&mut self, control: &mut Control<'_>) {
+        self.progress.handovers += 1;
+        self.publish(control);
     }
 
     fn stop(&mut self, control: &mut Control<'_>) {

@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use annulus_causality::{
-    Admitted, Caution, ConflictPolicy, Demand, Export, Merge, MergeEffect, Object, Origin, Receiver,
-};
-use annulus_coordinator::{Answer, Counted, Failure};
+use annulus_causality::{Admitted, ConflictPolicy, Export, Merge, MergeEffect, Object, Origin};
+use annulus_coordinator::{Answer, Caution, Counted, Demand, Failure, Receiver};
 use annulus_protocol::{DeltaKind, MAX_SIBLINGS_BYTES};
 use annulus_ring::Address;
 
@@ -89,7 +87,7 @@ impl Requests {
             wall_ms: cluster.wall_millis(),
             before_loss_ms: cx.store.losses.before_loss_ms(cluster, Loss::Possible),
         };
-        let admitted = match known.admit(merge.export, &caution, receiver) {
+        let admitted = match caution.admit(&known, merge.export, receiver) {
             Ok(admitted) => admitted,
             Err(difference) => {
                 self.reply(cx, requester, Ok(Answer::NotMerged(difference)));

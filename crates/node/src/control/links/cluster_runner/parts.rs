@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use annulus_causality::Instant;
 use annulus_coordinator::{Agreed, Confirmed};
-use annulus_protocol::{ClusterProgress, StandbyLink};
+use annulus_protocol::ClusterProgress;
 use annulus_ring::Bucket;
 
-use crate::catalog::{ClusterLink, MAX_PARTS};
+use crate::catalog::{DeclaredLink, MAX_PARTS};
 use crate::cluster::Cluster;
 use crate::control::Control;
 use crate::control::links::runner::{Runner, Turn, publish_all};
@@ -35,13 +35,6 @@ const SWEEP_STEP: Duration = Duration::from_millis(50);
 const CONFIRM: Duration = Duration::from_secs(1);
 /// The tokens of one request have about so many bytes at most.
 const CONFIRMED_BYTES: usize = 512 << 10;
-
-/// What the whole link knows of its source. See [`Turn`].
-#[derive(Clone, Copy, Debug)]
-pub(super) struct KnownSource {
-    pub(super) address: usize,
-    pub(super) standby_link: Option<StandbyLink>,
-}
 
 #[derive(Debug)]
 pub(super) struct Part {
@@ -142,7 +135,7 @@ impl Parts {
     }
 
     /// Takes over the parts on which other runners have reported.
-    pub(super) fn adopt(&mut self, control: &Control<'_>, link: &ClusterLink, whole: &ClusterProgress) {
+    pub(super) fn adopt(&mut self, control: &Control<'_>, link: &DeclaredLink, whole: &ClusterProgress) {
         let known = || {
             control
                 .catalog
@@ -159,7 +152,7 @@ impl Parts {
     pub(super) fn add(
         &mut self,
         control: &mut Control<'_>,
-        link: &ClusterLink,
+        link: &DeclaredLink,
         whole: &ClusterProgress,
         buckets: Vec<Bucket>,
     ) {
@@ -176,7 +169,7 @@ impl Parts {
         self.has_worked = true;
     }
 
-    fn insert(&mut self, control: &Control<'_>, link: &ClusterLink, whole: &ClusterProgress, bucket: &Bucket) {
+    fn insert(&mut self, control: &Control<'_>, link: &DeclaredLink, whole: &ClusterProgress, bucket: &Bucket) {
         if self.has(bucket) {
             return;
         }
@@ -293,14 +286,16 @@ impl Parts {
     }
 
     /// Begins the turns that are due.
-    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, source: KnownSource) {
+    pub(super) fn give_turns(&mut self, tools: &mut Tools<'_>, address: usize, whole: &ClusterProgress) {
         let now = tools.control.cluster.now();
         while self.next_turn().is_some_and(|at| at <= now)
-            && let Some((_, bucket)) = self.queue.pop_first()
+            && let Some((at, bucket)) = self.queue.pop_first()
         {
             let Some(part) = self.all.get_mut(&bucket) else {
                 continue;
             };
+            debug_assert_eq!(part.due, Some(at), "a part has one place in the queue");
+            debug_assert!(!self.busy.contains(&bucket), "a part has one turn at a time");
             part.due = None;
             if part.is_left_out {
                 continue;
@@ -314,8 +309,8 @@ impl Parts {
             let due = self.queue.iter().take(MAX_BUSY).filter(|(at, _)| *at <= now).count();
             let turn = Turn {
                 sharers: (1 + self.busy.len() + due).min(MAX_BUSY),
-                address: source.address,
-                standby_link: source.standby_link,
+                address,
+                standby_link: whole.standby_link,
                 longest_wait: if may_wait { HEARTBEAT } else { Duration::ZERO },
             };
             part.runner.take_turn(tools, turn);
@@ -326,12 +321,12 @@ impl Parts {
 
     /// When a busy part goes on with the rest of its page.
     pub(super) fn next_resumption(&self) -> Option<Instant> {
-        self.busy().filter_map(Runner::paused_until).min()
+        self.busy().filter_map(Runner::next_deadline).min()
     }
 
     pub(super) fn resume(&mut self, tools: &mut Tools<'_>) {
         let now = tools.control.cluster.now();
-        let is_due = |part: &Runner| part.paused_until().is_some_and(|until| until <= now);
+        let is_due = |part: &Runner| part.next_deadline().is_some_and(|until| until <= now);
         for _ in 0..self.busy().filter(|part| is_due(part)).count() {
             self.with_busy(tools, is_due, Runner::resume_if_due);
         }
@@ -410,6 +405,7 @@ impl Parts {
 
     /// The positions that the next request tells the source.
     pub(super) fn confirmations(&mut self, now: Instant) -> Vec<(Bucket, Confirmed)> {
+        debug_assert!(self.confirming.is_empty(), "one request at a time tells positions");
         let (mut confirmed, mut bytes) = (Vec::new(), 0);
         if self.confirmed_at.is_some_and(|at| now < at + CONFIRM) {
             return confirmed;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_causality::Keep;
+use annulus_coordinator::Keep;
 use annulus_coordinator::{Agreed, LinkCounts, LinkTask, Verified};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
@@ -15,6 +15,7 @@ use crate::control::Control;
 use crate::control::gossiped::merge_cluster_progress;
 use crate::control::links::HEARTBEAT;
 use crate::control::links::runner::Runner;
+use crate::control::links::source::set_error;
 use crate::control::links::view::{link_warning, waits_for};
 use crate::io::Severity;
 use crate::wording::and;
@@ -70,25 +71,23 @@ impl ClusterRunner {
     }
 
     pub(super) fn set_source_error(&mut self, control: &mut Control<'_>, error: Option<String>) {
-        let name = &self.link.name;
-        let (severity, text) = match (
-            std::mem::replace(&mut self.progress.source_error, error),
-            &self.progress.source_error,
+        if set_error(
+            control.outbox,
+            self.link.name.as_str(),
+            &mut self.progress.source_error,
+            error,
         ) {
-            (None, Some(error)) => (
-                Severity::Warn,
-                format!("Link {name} is failing, and keeps trying: {error}."),
-            ),
-            (Some(_), None) => (Severity::Info, format!("Link {name} works again.")),
-            _ => return,
-        };
-        control.outbox.log(severity, text);
-        self.sum_up(control);
-        self.publish(control);
+            self.sum_up(control);
+            self.publish(control);
+        }
     }
 
-    fn publish(&mut self, control: &mut Control<'_>) {
+    pub(super) fn publish(&mut self, control: &mut Control<'_>) {
         self.progress.version = control.store.version_after(control.cluster, self.progress.version);
+        self.progress.handovers = self
+            .progress
+            .handovers
+            .max(control.catalog.links().handovers(&self.link));
         self.reported_at = control.cluster.now();
         for peer in control.cluster.reachable_others() {
             let (link, report) = (self.link.name.clone(), Box::new(self.progress.clone()));
@@ -160,9 +159,7 @@ impl ClusterRunner {
             .any(|runner| runner.progress().checks.difference.is_some());
         let unchecked = self
             .runners()
-            .map(|runner| catalog.unchecked(runner.link(), runner.progress()))
-            .max()
-            .unwrap_or_default();
+            .any(|runner| catalog.is_unchecked(runner.link(), runner.progress()));
         let buckets = self
             .runners()
             .filter(|runner| !self.declarations.is_deleted(runner.bucket()))

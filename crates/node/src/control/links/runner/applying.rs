@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_causality::{Caution, ConflictPolicy, Difference, Doubt, Export, Instant, MergeEffect, Reach};
+use annulus_causality::{ConflictPolicy, Export, Instant, MergeEffect, Reach};
 use annulus_coordinator::{
     Answer, Barrier, Durability, Failure, Followed, FollowedPage, KeyRequest, Level, LinkTask, Mode, Operation,
     Options, Reply,
 };
+use annulus_coordinator::{Caution, Difference, Doubt};
 use annulus_protocol::LinkPosition;
 use annulus_ring::Key;
 use annulus_sorting::Gather as _;
@@ -67,6 +68,11 @@ impl Runner {
         let (Ok(mut page), errand, sent) = (followed.page, question.errand, question.sent) else {
             return;
         };
+        debug_assert_eq!(
+            self.progress.source_cluster,
+            Some(followed.cluster),
+            "a link merges only what its own source sends"
+        );
         if errand == Errand::Follow {
             // The answer may have made a check due, and the keys of this page belong to it.
             self.plan_check(&mut tools.control);
@@ -190,6 +196,10 @@ impl Runner {
         }
         let mut options = self.options(cluster, catalog);
         if caution.keep.is_some() {
+            debug_assert!(
+                matches!(self.task(), Some(LinkTask::Repair(_))),
+                "only an operator resolves a difference"
+            );
             // No owner may keep a version that a repair drops, or miss one that it revives.
             (options.r, options.w) = (Some(Level::All), Some(Level::All));
         }
@@ -225,6 +235,7 @@ impl Runner {
 
     pub(super) fn on_merged(&mut self, tools: &mut Tools<'_>, mut page: Box<Applying>, number: u64, reply: Reply) {
         let merged = page.merging.remove(&number);
+        debug_assert!(merged.is_some(), "each merge is answered once");
         match reply {
             Ok(Answer::Merged(effect)) => {
                 self.repaired += u64::from(page.caution.keep.is_some() && effect != MergeEffect::Known);
@@ -257,6 +268,10 @@ impl Runner {
     }
 
     fn finish(&mut self, tools: &mut Tools<'_>, page: Applying) {
+        debug_assert!(
+            page.waiting.is_empty() && page.merging.is_empty(),
+            "the position passes no key that is not stored"
+        );
         let was_doubted = self.progress.checks.is_doubted;
         match page.question.errand {
             Errand::Follow => self.move_position(&mut tools.control, page),
@@ -282,7 +297,7 @@ impl Runner {
         self.progress.checks.is_copy_in_order &= page.refused.is_empty() && self.check.is_some();
         if !page.refused.is_empty() {
             // Whoever runs the link next must look for these keys.
-            self.progress.checks.is_due = true;
+            (self.progress.checks.is_due, self.progress.passed) = (true, None);
             let only_these = || Check::new(Aim::Guard, self.progress.checks.basis, Pass::Over);
             let check = self.check.get_or_insert_with(only_these);
             check.suspect(control.cluster.now(), page.refused.into_keys().collect());
@@ -350,6 +365,10 @@ impl Runner {
             since: Some(page.token),
             next_key,
         });
+        if check.pass != Pass::Over {
+            check.rest(cluster.now());
+        }
+        self.progress.passed = check.passed(self.link.version).or(self.progress.passed.take());
         self.progress.checks.hindrance = None;
     }
 

@@ -1,6 +1,7 @@
 //! Decides when a link compares its bucket with the source, what it requires of each key, and what follows from the result (ADR 37).
 
-use annulus_causality::{Caution, Demand, Difference, Doubt, Keep, Reach};
+use annulus_causality::Reach;
+use annulus_coordinator::{Caution, Demand, Difference, Doubt, Keep};
 use annulus_coordinator::{LinkName, LinkRole, LinkTask, Verified};
 use annulus_protocol::{CheckBasis, LinkPosition};
 use annulus_ring::Key;
@@ -26,6 +27,7 @@ impl Runner {
     }
 
     pub(super) fn finish_order(&mut self) {
+        debug_assert!(self.task().is_some(), "an order ends once");
         self.progress.checks.order = self.link.order.map_or(0, |order| order.version);
         self.progress.checks.hindrance = None;
     }
@@ -44,7 +46,12 @@ impl Runner {
     pub(super) fn doubt(&mut self) {
         let checks = &mut self.progress.checks;
         (checks.is_doubted, checks.is_due, checks.is_copy_in_order) = (true, true, false);
-        self.check = None;
+        self.drop_check();
+    }
+
+    /// The next check begins with the first key.
+    pub(super) fn drop_check(&mut self) {
+        (self.check, self.progress.passed) = (None, None);
     }
 
     /// Ends a check that is finished, and begins one that is due.
@@ -74,14 +81,20 @@ impl Runner {
             (self.progress.position, self.progress.is_copying) = (LinkPosition::Beginning, true);
         }
         self.progress.checks.is_due = true;
-        self.check = Some(Check::new(aim, basis, Pass::BEGINNING));
+        let check = self.check.insert(Check::new(aim, basis, Pass::BEGINNING));
+        self.progress
+            .passed
+            .take_if(|passed| (passed.link_version, passed.basis) != (self.link.version, basis));
+        if let Some(passed) = self.progress.passed.clone() {
+            check.skip(passed);
+        }
     }
 
     /// The first page of a copy has arrived. The copy looks at all keys, so it can be the pass of a check.
     pub(super) fn begin_copy(&mut self, control: &Control<'_>, is_bucket_empty: bool) {
         self.progress.checks.is_doubted &= !is_bucket_empty;
         self.progress.checks.is_due = true;
-        self.progress.checks.is_copy_in_order = true;
+        (self.progress.checks.is_copy_in_order, self.progress.passed) = (true, None);
         if self.check.as_ref().is_none_or(|check| check.aim == Aim::Guard) {
             self.check = Some(Check::new(
                 Aim::Guard,
@@ -109,6 +122,7 @@ impl Runner {
     }
 
     fn conclude(&mut self, control: &mut Control<'_>, check: Check) {
+        self.progress.passed = None;
         let checks = &mut self.progress.checks;
         checks.is_doubted = check.has_unproven || (checks.is_doubted && check.first.is_some());
         checks.hindrance = None;
@@ -121,6 +135,10 @@ impl Runner {
             return;
         }
         if check.first.is_none() {
+            debug_assert_eq!(
+                check.tally.different, 0,
+                "only a check without a difference counts as passed"
+            );
             let basis = check.basis;
             checks.is_due = false;
             checks.basis = CheckBasis {
@@ -225,30 +243,21 @@ impl Runner {
 /// What a difference is, and the command that ends it.
 fn explain(link: &LinkName, why: Difference) -> (&'static str, String) {
     let (what, keep, effect) = match why {
-        Difference::WrittenHere => (
-            "it was written or deleted here, and the source lacks that",
+        Difference::WrittenHere | Difference::LostHere => (
+            "it was written, deleted or lost here, and the source will not learn of that",
             "source",
             "undoes that",
         ),
-        Difference::LostHere => (
-            "the source has a value that this bucket has lost or deleted",
-            "source",
-            "brings such values here",
-        ),
-        Difference::LostThere => (
-            "the source has lost a write that this bucket has",
+        Difference::LostThere | Difference::OfThirdCluster => (
+            "the source has lost a write that this bucket has, or lacks that of a third cluster",
             "both",
-            "brings them back to the source if it can take them; `--keep source` would drop their last copies",
+            "brings them to the source if it can take them; `--keep source` would drop their last copies; if they are a third cluster's, \
+             no repair drops them",
         ),
         Difference::Unproven => (
             "the source has lost or deleted a value that this bucket has, and cannot prove which",
             "both",
             "keeps such values; if you know that the source has lost nothing, use `--keep source`",
-        ),
-        Difference::OfThirdCluster => (
-            "the source lacks a third cluster's value",
-            "both",
-            "brings such values to the source; no repair drops them, see \"Values of a third cluster\" in docs/link-repair.md",
         ),
         Difference::Uncountable => (
             "both sides may have counted the same increments, after a loss or a reset",
