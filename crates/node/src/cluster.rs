@@ -2,30 +2,30 @@
 //!
 //! The data path only reads a [`Cluster`]. The cluster never sees the data. It stores its own [`Records`], and returns what the data
 //! must learn.
+//!
+//! Each part owns its state, and answers what it can from that alone. [`Cluster`] and the functions of the modules answer what needs several parts.
 
 pub(crate) mod disk_space;
 pub(crate) mod distance;
 pub(crate) mod epoch;
 mod full_connections;
 pub(crate) mod generations;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod machines;
 pub(crate) mod members;
 pub(crate) mod records;
 pub(crate) mod regions;
 pub(crate) mod ring;
-mod silence;
+pub(crate) mod silence;
 mod startup;
-mod time;
-mod token;
+pub(crate) mod time;
+pub(crate) mod token;
 mod voters;
 pub(crate) mod vouching;
 
-use std::collections::BTreeSet;
-
 use annulus_causality::Instant;
 use annulus_membership::{MemberRecord, Membership, Secret, next_incarnation};
-use annulus_metadata::{Lineage, Metadata};
+use annulus_metadata::Metadata;
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Member, NodeId};
 use rand::RngExt;
@@ -37,7 +37,7 @@ use self::full_connections::FullConnections;
 use self::generations::Generations;
 use self::records::Memory;
 use self::regions::RoundTrips;
-use self::ring::Formed;
+use self::ring::{Formed, OwnRing};
 use self::silence::Silence;
 use self::startup::STARTUP_WAIT;
 use self::time::ClusterTime;
@@ -54,26 +54,19 @@ pub(crate) struct Cluster {
     started: Instant,
     /// A restarted node waits for its peers until then; `None` once it serves.
     startup_ends_at: Option<Instant>,
-    vouches: Vouches,
-
-    /// The time of the current input. Its wall clock is corrected by [`ClusterTime`].
-    now: Now,
-    time: ClusterTime,
-
-    membership: Membership,
-    silence: Silence,
-    round_trips: RoundTrips,
-    full_connections: FullConnections,
-    disk_space: DiskSpace,
-
-    formed: Option<Formed>,
-    /// That of the [metadata](crate::catalog::Catalog::metadata).
-    lineage: Lineage,
     /// See [`Secret::directory`].
     directory: u64,
-    epoch_confirmation: EpochConfirmation,
-    generations: Generations,
-    absent: BTreeSet<NodeId>,
+    membership: Membership,
+
+    pub(crate) ring: OwnRing,
+    pub(crate) time: ClusterTime,
+    pub(crate) generations: Generations,
+    pub(crate) epoch_confirmation: EpochConfirmation,
+    pub(crate) vouches: Vouches,
+    pub(crate) silence: Silence,
+    pub(crate) disks: DiskSpace,
+    pub(crate) round_trips: RoundTrips,
+    pub(crate) full_connections: FullConnections,
 }
 
 impl Cluster {
@@ -100,25 +93,22 @@ impl Cluster {
         let in_ring = formed.as_ref().and_then(|formed| formed.topology.member(me));
         let own = membership_settings(&settings, in_ring, incarnation);
         let mut cluster = Cluster {
-            settings,
             me,
             incarnation,
             started: now.monotonic,
             startup_ends_at: formed.is_some().then(|| now.monotonic + STARTUP_WAIT),
-            vouches: Vouches::default(),
-            now,
-            time: ClusterTime::starting(now),
+            directory: secret.directory(),
             membership: Membership::new(own, memory.known, secret, memory.vote),
+            ring: OwnRing::new(me, &settings, formed),
+            time: ClusterTime::starting(now),
+            generations: Generations::new(metadata.lineage().clone(), memory.is_kept_out),
+            epoch_confirmation: EpochConfirmation::default(),
+            vouches: Vouches::default(),
             silence: Silence::default(),
+            disks: DiskSpace::new(me, settings.min_free_bytes),
             round_trips: RoundTrips::default(),
             full_connections: FullConnections::default(),
-            disk_space: DiskSpace::default(),
-            formed,
-            lineage: metadata.lineage().clone(),
-            directory: secret.directory(),
-            epoch_confirmation: EpochConfirmation::default(),
-            generations: Generations::new(memory.is_kept_out),
-            absent: BTreeSet::new(),
+            settings,
         };
         if memory.is_restored || cluster.settings.is_restored {
             cluster.note_restore(records, outbox);
@@ -144,27 +134,12 @@ impl Cluster {
 
     /// The monotonic time of the current input.
     pub(crate) fn now(&self) -> Instant {
-        self.now.monotonic
+        self.time.clocks().monotonic
     }
 
     /// The cluster's time at the current input, in milliseconds since the Unix epoch.
     pub(crate) fn wall_millis(&self) -> u64 {
-        self.now.wall_millis
-    }
-
-    /// The cluster's time so long ago, or a little before.
-    pub(crate) fn wall_millis_before(&self, ago: std::time::Duration) -> u64 {
-        let millis = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-        self.wall_millis().saturating_sub(millis.saturating_add(1))
-    }
-
-    /// The monotonic time and the cluster's time together.
-    pub(crate) fn clocks(&self) -> Now {
-        self.now
-    }
-
-    pub(crate) fn time(&self) -> &ClusterTime {
-        &self.time
+        self.time.clocks().wall_millis
     }
 
     pub(crate) fn membership(&self) -> &Membership {
@@ -173,15 +148,6 @@ impl Cluster {
 
     pub(crate) fn membership_mut(&mut self) -> &mut Membership {
         &mut self.membership
-    }
-
-    pub(crate) fn round_trips(&self) -> &RoundTrips {
-        &self.round_trips
-    }
-
-    /// Members that are down, and that the change of the ring in progress does not wait for.
-    pub(crate) fn absent(&self) -> &BTreeSet<NodeId> {
-        &self.absent
     }
 }
 

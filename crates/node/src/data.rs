@@ -84,7 +84,7 @@ impl DataPath {
         store.check_ready(cluster)?;
         // A full disk does not catch up, but the node still serves.
         match self.requests.groups.catching_up(cluster, store) {
-            count if count == 0 || cluster.is_full() => Ok(()),
+            count if count == 0 || cluster.disks.is_full() => Ok(()),
             count => Err(Failure::NotReady {
                 reason: format!(
                     "it is catching up with groups of strong buckets ({count} are left); this finishes by itself"

@@ -139,7 +139,7 @@ impl Node {
 
     fn set_time(&mut self, now: Now) {
         self.outbox.set_time(now.monotonic);
-        self.cluster.set_time(&mut self.outbox, now);
+        self.cluster.time.set(&self.cluster.ring, &mut self.outbox, now);
         self.store.set_time(self.cluster.wall_millis());
     }
 
@@ -180,7 +180,9 @@ impl Node {
             Input::Heartbeat { from, heartbeat } => plane.on_heartbeat(control, from, heartbeat),
             Input::ConnectionUp { hello } => plane.on_connection_up(control, &hello),
             Input::ConnectionDown { peer } => plane.on_connection_down(control, peer),
-            Input::ConnectionFull { peer, pause } => self.cluster.on_connection_full(peer, pause),
+            Input::ConnectionFull { peer, pause } => {
+                self.cluster.full_connections.on_full(self.cluster.now(), peer, pause)
+            }
             Input::Unreached {
                 contact,
                 reason,
@@ -197,7 +199,7 @@ impl Node {
             Input::Fetched { ticket, fetched } => return self.on_fetched(ticket, fetched),
             Input::StorageFailed { .. } if planted(Mutant::FailedSyncIgnored) => self.on_synced(u64::MAX),
             Input::StorageFailed { reason } => self.store.on_storage_failed(&mut self.outbox, reason),
-            Input::FreeSpace { bytes } => self.cluster.on_free_space(&mut self.outbox, bytes),
+            Input::FreeSpace { bytes } => self.cluster.disks.on_free_space(&mut self.outbox, bytes),
             Input::Measured(measures) => plane.overviews.on_measured(control, *measures),
         }
         self.react();

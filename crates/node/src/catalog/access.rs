@@ -86,11 +86,14 @@ impl Catalog {
         let has_no_others = |member: NodeId| {
             let said = cluster.advertised(member).zip(self.revocations_of_peers.get(&member));
             said.is_some_and(|(said, revocations)| {
-                cluster.lineage().includes(said.edition) && [0, self.revocations.fingerprint()].contains(revocations)
+                cluster.generations.lineage().includes(said.edition)
+                    && [0, self.revocations.fingerprint()].contains(revocations)
             })
         };
-        let heard = cluster.count_members(|member| member == cluster.me() || has_no_others(member));
-        heard >= cluster.majority() || cluster.has_waited_for_peers()
+        let heard = cluster
+            .ring
+            .count_members(|member| member == cluster.me() || has_no_others(member));
+        heard >= cluster.ring.majority() || cluster.has_waited_for_peers()
     }
 
     pub(crate) fn hear_revocations(&mut self, peer: NodeId, fingerprint: u64) {

@@ -62,15 +62,15 @@ impl Catalog {
     /// The configuration of a bucket, with the placement that it has now.
     pub(crate) fn bucket_config(&self, cluster: &Cluster, bucket: &Bucket) -> BucketConfig {
         let declared = self.buckets().config(bucket).cloned();
-        let mut config = declared.unwrap_or_else(|| default_config(cluster.usual_placement()));
-        config.placement = cluster.placement_of(bucket, config.placement);
+        let mut config = declared.unwrap_or_else(|| default_config(cluster.ring.usual_placement()));
+        config.placement = cluster.ring.placement_of(bucket, config.placement);
         config
     }
 
     /// The declared buckets, each with the placement that it has now.
     pub(crate) fn placements<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = (&'a Bucket, Placement)> {
         let declared = self.buckets().declared();
-        declared.map(|(bucket, config)| (bucket, cluster.placement_of(bucket, config.placement)))
+        declared.map(|(bucket, config)| (bucket, cluster.ring.placement_of(bucket, config.placement)))
     }
 
     /// The version of a bucket's declaration. 0 if this node knows none.
@@ -126,9 +126,9 @@ impl Catalog {
     /// The placement with the fewest copies that a bucket has.
     pub(crate) fn least_copied(&self, cluster: &Cluster) -> Placement {
         let declared = self.placements(cluster).map(|(_, placement)| placement);
-        let all = declared.filter(|placement| cluster.copies_of(*placement) > 0);
-        all.chain([cluster.usual_placement()])
-            .min_by_key(|placement| cluster.copies_of(*placement))
+        let all = declared.filter(|placement| cluster.ring.copies_of(*placement) > 0);
+        all.chain([cluster.ring.usual_placement()])
+            .min_by_key(|placement| cluster.ring.copies_of(*placement))
             .expect("the usual placement is one of them")
     }
 }

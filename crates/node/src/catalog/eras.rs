@@ -54,14 +54,14 @@ impl Catalog {
     ) -> Cow<'a, Object> {
         match self.eras_of(bucket) {
             [] => Cow::Borrowed(object),
-            eras => object.without_expired_in(eras, cluster.wall_millis_for(object)),
+            eras => object.without_expired_in(eras, cluster.time.wall_millis_for(object)),
         }
     }
 
     /// The same, with each expiry as a time of the present clock. This is what clients see.
     pub(crate) fn as_read<'a>(&self, cluster: &Cluster, bucket: &Bucket, object: &'a Object) -> Cow<'a, Object> {
         let live = self.without_expired(cluster, bucket, object);
-        live.postponed(|stamp| cluster.jump_since(stamp))
+        live.postponed(|stamp| cluster.time.jump_since(stamp))
             .map_or(live, Cow::Owned)
     }
 

@@ -23,7 +23,7 @@ impl Catalog {
     /// Whether a request may use this placement of a bucket.
     pub(crate) fn serves(&self, cluster: &Cluster, bucket: &Bucket, placement: Placement) -> bool {
         let declared = self.buckets().config(bucket).map(|config| config.placement);
-        declared.unwrap_or_else(|| cluster.usual_placement()).number() == placement.number()
+        declared.unwrap_or_else(|| cluster.ring.usual_placement()).number() == placement.number()
             && (self.seal_of(bucket).is_none() || planted(Mutant::SealIgnored))
     }
 

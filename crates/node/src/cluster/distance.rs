@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use annulus_ring::{NodeId, Topology};
 use annulus_sorting::Gather as _;
 
-use crate::cluster::Cluster;
-
 /// How far away a node is, from this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Distance {
@@ -39,14 +37,7 @@ impl Distances {
         Distances(topology.members().into_iter().filter_map(distance).gather())
     }
 
-    fn to(&self, node: NodeId) -> Distance {
+    pub(super) fn to(&self, node: NodeId) -> Distance {
         self.0.get(&node).copied().unwrap_or(Distance::SameZone)
-    }
-}
-
-impl Cluster {
-    pub(crate) fn distance_to(&self, node: NodeId) -> Distance {
-        let formed = self.formed.as_ref();
-        formed.map_or(Distance::SameZone, |formed| formed.distances.to(node))
     }
 }

@@ -64,25 +64,18 @@ pub(crate) enum ConfirmedBy {
     RestartedMajority,
 }
 
+impl EpochConfirmation {
+    /// A peer has told its epoch.
+    pub(crate) fn hear(&mut self, peer: NodeId, heard: HeardEpoch) {
+        if !self.is_confirmed {
+            self.heard.insert(peer, heard);
+        }
+    }
+}
+
 impl Cluster {
     pub(crate) fn is_epoch_confirmed(&self) -> bool {
         self.epoch_confirmation.is_confirmed || planted(Mutant::OldEpochTrusted)
-    }
-
-    /// A peer has told its epoch.
-    pub(crate) fn hear_epoch(&mut self, peer: NodeId, heard: HeardEpoch) {
-        if !self.epoch_confirmation.is_confirmed {
-            self.epoch_confirmation.heard.insert(peer, heard);
-        }
-    }
-
-    /// What a peer has said, if it confirms this node's epoch. It does not if the peer has later metadata, or an epoch that shows that its disk is an old copy.
-    fn agreement_of(&self, peer: NodeId) -> Option<&HeardEpoch> {
-        let known_by_all = self.topology()?.known_by_all();
-        let heard = self.epoch_confirmation.heard.get(&peer);
-        heard.filter(|heard| {
-            heard.epoch >= known_by_all && self.lineage.includes(heard.edition) && self.has_joined(peer)
-        })
     }
 
     /// Who confirms the epoch. `None` if it is confirmed already, or too few members have said that they know no later one.
@@ -90,41 +83,24 @@ impl Cluster {
         let confirmation = &self.epoch_confirmation;
         let topology = self.topology().filter(|_| !confirmation.is_confirmed)?;
         let lasting = topology.lasting_members();
-        let agreeing: Vec<&HeardEpoch> = lasting.iter().filter_map(|member| self.agreement_of(*member)).collect();
+        let agreeing: Vec<&HeardEpoch> = lasting
+            .iter()
+            .filter_map(|member| agreement_of(self, *member))
+            .collect();
         let count = agreeing.len() + usize::from(lasting.contains(&self.me));
-        let has_waited = (count == lasting.len() && self.all_outsiders_agree(topology)) || self.has_waited_for_peers();
+        let has_waited = (count == lasting.len() && all_outsiders_agree(self, topology)) || self.has_waited_for_peers();
         let is_majority = count > lasting.len() / 2 && has_waited;
         if agreeing.iter().any(|heard| heard.is_confirmed) {
             return Some(ConfirmedBy::Member);
         }
-        let is_enough = is_majority || self.is_confirmed_by_region(&lasting);
+        let is_enough = is_majority || is_confirmed_by_region(self, &lasting);
         (is_enough && !self.gives_way()).then_some(ConfirmedBy::RestartedMajority)
-    }
-
-    /// Whether no known node outside the ring can object any more.
-    fn all_outsiders_agree(&self, topology: &Topology) -> bool {
-        let members = topology.members();
-        let known = self.membership.members().into_iter().map(|state| state.record.id());
-        known
-            .filter(|node| *node != self.me && !members.contains(node))
-            .all(|node| self.agreement_of(node).is_some())
-    }
-
-    /// Whether a majority of this node's region agrees, while no member elsewhere can be reached.
-    fn is_confirmed_by_region(&self, lasting: &BTreeSet<NodeId>) -> bool {
-        let here = self.region_of(self.me);
-        let (near, far): (Vec<NodeId>, Vec<NodeId>) =
-            lasting.iter().partition(|member| self.region_of(**member) == here);
-        let agrees = |member: &&NodeId| **member == self.me || self.agreement_of(**member).is_some();
-        let is_alone = !far.is_empty() && !far.iter().any(|member| self.is_reachable(*member));
-        // Right after its start, a node has not reached anybody yet.
-        is_alone && self.startup_ends_at.is_none() && near.iter().filter(agrees).count() > near.len() / 2
     }
 
     /// The epoch is confirmed: by other members, or because this node has just founded the cluster with them.
     pub(crate) fn trust_epoch(&mut self, records: &mut impl Records) {
         debug_assert!(self.topology().is_some(), "there is no epoch without a ring");
-        self.set_kept_out(records, false);
+        self.generations.set_kept_out(records, false);
         self.epoch_confirmation.is_confirmed = true;
         self.epoch_confirmation.heard.clear();
         self.try_end_startup();
@@ -152,4 +128,33 @@ pub(crate) fn exchanges_dots(message: &Message) -> bool {
             | Message::CatchUp { .. }
             | Message::CaughtUp { .. }
     )
+}
+
+/// What a peer has said, if it confirms this node's epoch. It does not if the peer has later metadata, or an epoch that shows that its disk is an old copy.
+fn agreement_of(cluster: &Cluster, peer: NodeId) -> Option<&HeardEpoch> {
+    let known_by_all = cluster.topology()?.known_by_all();
+    let heard = cluster.epoch_confirmation.heard.get(&peer);
+    heard.filter(|heard| {
+        heard.epoch >= known_by_all && cluster.generations.lineage().includes(heard.edition) && cluster.has_joined(peer)
+    })
+}
+
+/// Whether no known node outside the ring can object any more.
+fn all_outsiders_agree(cluster: &Cluster, topology: &Topology) -> bool {
+    let members = topology.members();
+    let known = cluster.membership.members().into_iter().map(|state| state.record.id());
+    known
+        .filter(|node| *node != cluster.me && !members.contains(node))
+        .all(|node| agreement_of(cluster, node).is_some())
+}
+
+/// Whether a majority of this node's region agrees, while no member elsewhere can be reached.
+fn is_confirmed_by_region(cluster: &Cluster, lasting: &BTreeSet<NodeId>) -> bool {
+    let here = cluster.region_of(cluster.me);
+    let (near, far): (Vec<NodeId>, Vec<NodeId>) =
+        lasting.iter().partition(|member| cluster.region_of(**member) == here);
+    let agrees = |member: &&NodeId| **member == cluster.me || agreement_of(cluster, **member).is_some();
+    let is_alone = !far.is_empty() && !far.iter().any(|member| cluster.is_reachable(*member));
+    // Right after its start, a node has not reached anybody yet.
+    is_alone && cluster.startup_ends_at.is_none() && near.iter().filter(agrees).count() > near.len() / 2
 }

@@ -23,8 +23,10 @@ use crate::stored::Records;
 /// A peer whose generation includes this node's edition sends its metadata within this time, and is no stranger then.
 const METADATA_ARRIVES: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Generations {
+    /// That of the [metadata](crate::catalog::Catalog::metadata).
+    lineage: Lineage,
     strangers: BTreeMap<NodeId, Stranger>,
     /// Peers that have become strangers, or are no longer. The rest of the node has yet to be told.
     changed: BTreeSet<NodeId>,
@@ -51,22 +53,50 @@ impl Stranger {
 }
 
 impl Generations {
-    pub(crate) fn new(is_kept_out: bool) -> Generations {
+    pub(crate) fn new(lineage: Lineage, is_kept_out: bool) -> Generations {
         Generations {
+            lineage,
             is_kept_out,
-            ..Generations::default()
+            strangers: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            joined: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    pub(crate) fn note_joined(&mut self, peer: NodeId) {
+        self.joined.insert(peer);
+    }
+
+    /// A stranger does not count as reachable, and only its metadata is looked at.
+    pub(crate) fn is_stranger(&self, peer: NodeId) -> bool {
+        self.strangers.contains_key(&peer)
+    }
+
+    /// A peer that has become a stranger, or is no longer.
+    pub(crate) fn take_changed_peer(&mut self) -> Option<NodeId> {
+        self.changed.pop_first()
+    }
+
+    /// See [`Generations::is_kept_out`].
+    pub(crate) fn is_kept_out(&self) -> bool {
+        self.is_kept_out
+    }
+
+    pub(super) fn set_kept_out(&mut self, records: &mut impl Records, is_kept_out: bool) {
+        if std::mem::replace(&mut self.is_kept_out, is_kept_out) != is_kept_out {
+            records::put_kept_out(records, is_kept_out);
         }
     }
 }
 
 impl Cluster {
-    pub(crate) fn lineage(&self) -> &Lineage {
-        &self.lineage
-    }
-
     /// The metadata has changed. With a new generation, other peers may be strangers.
     pub(crate) fn set_lineage(&mut self, lineage: &Lineage) {
-        let before = std::mem::replace(&mut self.lineage, lineage.clone()).edition();
+        let before = std::mem::replace(&mut self.generations.lineage, lineage.clone()).edition();
         debug_assert!(
             before.generation != self.edition().generation || before.index <= self.edition().index,
             "a decision is final"
@@ -100,15 +130,16 @@ impl Cluster {
         self.note_edition_of(peer, edition, serves);
         if let Some(warning) = self.why_peer_is_ignored(peer) {
             outbox.warn_once("generation", format!("{warning}."));
-            if serves && !self.is_epoch_confirmed() && !self.lineage.has_ended(edition.generation) {
-                self.set_kept_out(records, true);
+            if serves && !self.is_epoch_confirmed() && !self.generations.lineage.has_ended(edition.generation) {
+                self.generations.set_kept_out(records, true);
             }
         }
     }
 
     fn note_edition_of(&mut self, peer: NodeId, edition: Edition, serves: bool) {
-        let (known, now) = (self.generations.strangers.remove(&peer), self.now.monotonic);
-        let is_stranger = peer != self.me && self.lineage.is_foreign(edition) && !planted(Mutant::ForeignMetadataTaken);
+        let (known, now) = (self.generations.strangers.remove(&peer), self.now());
+        let is_stranger =
+            peer != self.me && self.generations.lineage.is_foreign(edition) && !planted(Mutant::ForeignMetadataTaken);
         if is_stranger {
             let stranger = Stranger {
                 edition,
@@ -123,27 +154,13 @@ impl Cluster {
             .extend((is_stranger != known.is_some()).then_some(peer));
     }
 
-    pub(crate) fn note_joined(&mut self, peer: NodeId) {
-        self.generations.joined.insert(peer);
-    }
-
     /// Whether a node's edition says what its metadata is. Imported metadata may differ although their editions do not.
     pub(crate) fn has_joined(&self, node: NodeId) -> bool {
-        !self.lineage.is_imported() || node == self.me || self.generations.joined.contains(&node)
-    }
-
-    /// A stranger does not count as reachable, and only its metadata is looked at.
-    pub(crate) fn is_stranger(&self, peer: NodeId) -> bool {
-        self.generations.strangers.contains_key(&peer)
-    }
-
-    /// A peer that has become a stranger, or is no longer.
-    pub(crate) fn take_changed_peer(&mut self) -> Option<NodeId> {
-        self.generations.changed.pop_first()
+        !self.generations.lineage.is_imported() || node == self.me || self.generations.joined.contains(&node)
     }
 
     fn runs(&self, stranger: &Stranger) -> bool {
-        self.now.monotonic < stranger.last_heard + Timing::of(self.settings.heartbeat).down_floor
+        self.now() < stranger.last_heard + Timing::of(self.settings.heartbeat).down_floor
     }
 
     /// What an operator must know of each stranger that runs.
@@ -157,7 +174,7 @@ impl Cluster {
         let stranger = self.generations.strangers.get(&peer);
         let stranger = stranger.filter(|stranger| stranger.is_lasting() && self.runs(stranger))?;
         let name = self.name_of(peer);
-        Some(if self.lineage.has_ended(stranger.edition.generation) {
+        Some(if self.generations.lineage.has_ended(stranger.edition.generation) {
             format!(
                 "{name} is kept out, because this cluster was recovered or restored without it; {}",
                 advice(&name)
@@ -172,7 +189,7 @@ impl Cluster {
     /// The strangers to which this node gives way.
     fn preferred_strangers(&self) -> impl Iterator<Item = &NodeId> {
         let is_preferred = |stranger: &Stranger| {
-            let is_rival = self.runs(stranger) && !self.lineage.has_ended(stranger.edition.generation);
+            let is_rival = self.runs(stranger) && !self.generations.lineage.has_ended(stranger.edition.generation);
             if self.is_epoch_confirmed() {
                 is_rival && stranger.serves && stranger.is_lasting()
             } else {
@@ -202,17 +219,6 @@ impl Cluster {
                 )
             }
         })
-    }
-
-    /// See [`Generations::is_kept_out`].
-    pub(crate) fn is_kept_out(&self) -> bool {
-        self.generations.is_kept_out
-    }
-
-    pub(super) fn set_kept_out(&mut self, records: &mut impl Records, is_kept_out: bool) {
-        if std::mem::replace(&mut self.generations.is_kept_out, is_kept_out) != is_kept_out {
-            records::put_kept_out(records, is_kept_out);
-        }
     }
 }
 

@@ -3,14 +3,15 @@
 use annulus_ring::{Group, NodeId};
 
 use super::Cluster;
+use super::ring::OwnRing;
 
-impl Cluster {
+impl OwnRing {
     /// Whether the cluster has ever had a strong bucket.
     pub(crate) fn has_groups(&self) -> bool {
         self.topology().is_some_and(|topology| !topology.groups().is_empty())
     }
 
-    /// See [`Cluster::holds`].
+    /// See [`OwnRing::holds`].
     pub(crate) fn holds_group(&self, group: Group) -> bool {
         self.is_holder_of_group(self.me, group)
     }
@@ -29,13 +30,13 @@ impl Cluster {
         })
     }
 
-    pub(crate) fn reaches_most_owners(&self, group: Group) -> bool {
-        let owners = self.owners_of_group(group);
-        owners.iter().filter(|owner| self.is_reachable(**owner)).count() > owners.len() / 2
-    }
-
     /// Whether a node was declared lost in the change in progress.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
         self.topology().is_some_and(|topology| topology.is_lost(node))
     }
+}
+
+pub(crate) fn reaches_most_owners(cluster: &Cluster, group: Group) -> bool {
+    let owners = cluster.ring.owners_of_group(group);
+    owners.iter().filter(|owner| cluster.is_reachable(**owner)).count() > owners.len() / 2
 }

@@ -16,16 +16,8 @@ use crate::wording::all_of;
 pub(crate) const NO_DEADLINE: Instant = Instant::from_nanos(u64::MAX);
 
 impl Cluster {
-    pub(crate) fn member_count(&self) -> usize {
-        self.topology().map_or(0, |topology| topology.ring().members().len())
-    }
-
-    pub(crate) fn majority(&self) -> usize {
-        self.member_count() / 2 + 1
-    }
-
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.me || (self.membership.is_reachable(node) && !self.is_stranger(node))
+        node == self.me || (self.membership.is_reachable(node) && !self.generations.is_stranger(node))
     }
 
     /// Whether the ring has other members, and this node reaches none of them.
@@ -41,13 +33,8 @@ impl Cluster {
         self.membership.is_quiet(peer)
     }
 
-    pub(crate) fn count_members(&self, counts: impl Fn(NodeId) -> bool) -> usize {
-        let members = self.topology().map(Topology::members).unwrap_or_default();
-        members.into_iter().filter(|&member| counts(member)).count()
-    }
-
     pub(crate) fn reachable_peers(&self) -> BTreeSet<NodeId> {
-        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let members = self.ring.members();
         members
             .into_iter()
             .filter(|&node| node != self.me && self.is_reachable(node))
@@ -90,8 +77,8 @@ impl Cluster {
 
     /// Converts a deadline from this node's clock to a peer's clock. If the peer's clock is not known yet, it is [`NO_DEADLINE`].
     pub(crate) fn deadline_for_peer(&self, peer: NodeId, deadline: Instant) -> Instant {
-        let left = deadline.saturating_duration_since(self.now.monotonic);
-        let clock = self.membership.peer_clock(peer, self.now.monotonic);
+        let left = deadline.saturating_duration_since(self.now());
+        let clock = self.membership.peer_clock(peer, self.now());
         clock.and_then(|clock| clock.checked_add(left)).unwrap_or(NO_DEADLINE)
     }
 
@@ -126,14 +113,14 @@ impl Cluster {
         Failure::QuorumUnreachable {
             required: count(required),
             answered: count(answered),
-            n: count(self.member_count()),
+            n: count(self.ring.member_count()),
             outcome,
         }
     }
 
     /// The sorted names of the ring's members and of other running nodes, except for `nodes`.
     pub(crate) fn names_outside(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
-        let in_ring = self.topology().map(Topology::members).unwrap_or_default();
+        let in_ring = self.ring.members();
         let running = self.shown_members().map(|(state, _)| state.record.id());
         let all: BTreeSet<NodeId> = running.chain(in_ring).gather();
         let mut names: Vec<String> = all.difference(nodes).map(|node| self.name_of(*node)).collect();
@@ -145,7 +132,7 @@ impl Cluster {
     pub(crate) fn may_be_lost(&self, peer: NodeId) -> bool {
         let is_outside = self.topology().is_some_and(|ring| ring.member(peer).is_none());
         let epoch = self.membership.advertised_by(peer).map_or(0, |theirs| theirs.epoch);
-        self.is_lost(peer) || (is_outside && epoch < self.epoch())
+        self.ring.is_lost(peer) || (is_outside && epoch < self.epoch())
     }
 
     /// 0 if the node is unknown.

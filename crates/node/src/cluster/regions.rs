@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Counted, Failure, Mode, Quorum, Served};
+use annulus_coordinator::{Counted, Mode, Quorum, Served};
 use annulus_protocol::Message;
-use annulus_ring::{NodeId, PartitionId, Placement, Regions, Topology};
+use annulus_ring::{NodeId, PartitionId, Placement};
 use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
@@ -41,6 +41,17 @@ impl RoundTrips {
         let distant = self.to.iter().filter(move |(_, time)| **time > limit);
         distant.map(|(node, _)| *node)
     }
+
+    pub(crate) fn on_echoed(&mut self, now: Instant, from: NodeId, sent: Instant) {
+        let took = now.saturating_duration_since(sent);
+        let known = self.to.entry(from).or_insert(took);
+        // A message that had to wait says little about the distance.
+        *known = if took < *known {
+            took
+        } else {
+            *known + (took - *known) / 8
+        };
+    }
 }
 
 /// The copies of a key in one region.
@@ -66,80 +77,6 @@ impl Cluster {
         in_ring.or_else(own).unwrap_or_default()
     }
 
-    /// Whether the owners that answer reads of a placement live in given regions.
-    pub(crate) fn is_regional(&self, placement: Placement) -> bool {
-        placement.is_definable()
-            && self
-                .topology()
-                .is_none_or(|topology| topology.ring().is_regional(placement))
-    }
-
-    /// The same for the owners that writes need in addition, while the ring changes.
-    pub(crate) fn is_regional_in_other_ring(&self, placement: Placement) -> bool {
-        let other = || self.topology().and_then(Topology::other_ring);
-        placement.is_definable() && other().is_some_and(|ring| ring.is_regional(placement))
-    }
-
-    /// In which regions the copies of a bucket live now, if it says so.
-    pub(crate) fn regions_of(&self, placement: Placement) -> Option<&Regions> {
-        self.topology()?.ring().regions_of(placement)
-    }
-
-    /// An owner in the region that serves a request. `client` is the node that the client reached. `None` if the key has no owners.
-    pub(crate) fn serving(&self, partition: PartitionId, client: NodeId, mode: Mode) -> Option<NodeId> {
-        let topology = self.topology()?;
-        let mut all: Vec<Copies<'_>> = Vec::new();
-        for &owner in topology.preference_list(partition).owners {
-            let region = self.region_of(owner);
-            let place = all.iter().position(|copies| copies.region == region);
-            let place = place.unwrap_or_else(|| {
-                all.push(Copies {
-                    region,
-                    first: owner,
-                    count: 0,
-                    reachable: 0,
-                });
-                all.len() - 1
-            });
-            all[place].count += 1;
-            all[place].reachable += usize::from(self.is_reachable(owner) && !topology.is_lost(owner));
-        }
-        let here = self.region_of(client);
-        all.order_by_key(|copies| (copies.region != here, self.round_trip_to(copies.region), copies.region));
-        let first = all.first()?;
-        if first.region == here && mode == Mode::Strict {
-            return Some(first.first);
-        }
-        let any = || all.iter().find(|copies| copies.region == here || copies.reachable > 0);
-        let best = all.iter().find(|copies| copies.have_quorum()).or_else(any);
-        Some(best.unwrap_or(first).first)
-    }
-
-    /// The number of owners whose answers a level counts. `near` is an owner in the region that serves the request.
-    pub(crate) fn counted_owners(&self, partition: PartitionId, near: NodeId, counted: Counted) -> u8 {
-        let owners = self
-            .topology()
-            .map_or(&[][..], |topology| topology.preference_list(partition).owners);
-        let region = self.region_of(near);
-        let counts = |owner: &&NodeId| counted == Counted::All || self.region_of(**owner) == region;
-        u8::try_from(owners.iter().filter(counts).count()).unwrap_or(u8::MAX)
-    }
-
-    /// Why a key has no owners.
-    pub(crate) fn no_owners(&self, placement: Placement) -> Failure {
-        let reason = match self.regions_of(placement) {
-            None => "this node does not know yet in which regions the bucket's copies live; try again".to_owned(),
-            Some(regions) => {
-                let names: Vec<&str> = regions.iter().map(|(region, _)| region).collect();
-                format!(
-                    "no node of the ring is in region {}, where the bucket's copies live; add nodes there, or declare other regions",
-                    names.join(" or ")
-                )
-            }
-        };
-        Failure::NotReady { reason }
-    }
-
     /// How far away a region is: the shortest time in which any of its nodes has answered. `None` if none has.
     pub(crate) fn measured_round_trip_to(&self, region: &str) -> Option<Duration> {
         if self.region_of(self.me) == region {
@@ -155,25 +92,9 @@ impl Cluster {
         self.measured_round_trip_to(region).unwrap_or(UNKNOWN)
     }
 
-    /// The longest round trip to the coordinator, or to a reachable owner that the request waits for.
-    pub(crate) fn longest_round_trip(&self, coordinator: NodeId, partition: PartitionId, counted: Counted) -> Duration {
-        let owners = match (counted, self.topology()) {
-            (Counted::All | Counted::EachRegion, Some(topology)) if self.round_trips.measured_at.is_some() => {
-                topology.preference_list(partition).owners
-            }
-            _ => &[],
-        };
-        let nodes = owners
-            .iter()
-            .filter(|owner| self.is_reachable(**owner))
-            .chain([&coordinator]);
-        let distances = nodes.map(|node| self.round_trip_to(self.region_of(*node)));
-        distances.max().unwrap_or_default()
-    }
-
     /// Measures now and then how far away the nodes of other regions are.
     pub(crate) fn measure_round_trips(&mut self, outbox: &mut Outbox) {
-        let now = self.now.monotonic;
+        let now = self.now();
         let is_due = |at: Instant| at + MEASURE_EVERY <= now;
         if !self.round_trips.measured_at.is_none_or(is_due) {
             return;
@@ -187,74 +108,6 @@ impl Cluster {
         }
         self.round_trips.measured_at = (!others.is_empty()).then_some(now);
     }
-
-    pub(crate) fn on_echoed(&mut self, from: NodeId, sent: Instant) {
-        let took = self.now.monotonic.saturating_duration_since(sent);
-        let known = self.round_trips.to.entry(from).or_insert(took);
-        // A message that had to wait says little about the distance.
-        *known = if took < *known {
-            took
-        } else {
-            *known + (took - *known) / 8
-        };
-    }
-
-    /// How many members must store a consumer or a revocation: a majority of those in regions that can be reached.
-    pub(crate) fn majority_to_publish(&self) -> usize {
-        let members = self.topology().map(Topology::members).unwrap_or_default();
-        let present: BTreeSet<&str> = members
-            .iter()
-            .filter(|member| self.is_reachable(**member))
-            .map(|member| self.region_of(*member))
-            .gather();
-        let counted = members
-            .iter()
-            .filter(|member| present.contains(self.region_of(**member)));
-        counted.count() / 2 + 1
-    }
-
-    /// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.
-    pub(crate) fn regions_answering(&self, partition: PartitionId, quorum: &Quorum) -> Option<String> {
-        self.regions_of_nodes(partition.placement, quorum.answerers())
-    }
-
-    /// Where a page comes from, if these nodes have answered, and said how far they are behind.
-    pub(crate) fn served_by(&self, placement: Placement, nodes: &[(NodeId, Option<Duration>)]) -> Option<Served> {
-        let region = self.regions_of_nodes(placement, nodes.iter().map(|(node, _)| *node));
-        Some(Served {
-            region: region.filter(|_| !placement.is_strong())?,
-            behind: nodes.iter().filter_map(|(_, behind)| *behind).max(),
-        })
-    }
-
-    fn regions_of_nodes(&self, placement: Placement, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
-        if !self.is_regional(placement) {
-            return None;
-        }
-        let mut regions: Vec<&str> = nodes.map(|node| self.region_of(node)).collect();
-        regions.order();
-        regions.dedup();
-        if regions.is_empty() {
-            // Only owners have answered that have not caught up since their restart, such as this one.
-            regions.push(self.region_of(self.me));
-        }
-        Some(regions.join(", "))
-    }
-
-    /// The other owners in this node's region that answer reads of a partition. If the bucket has no regions, or no other copy here: all others.
-    pub(crate) fn near_owners(&self, partition: PartitionId) -> Vec<NodeId> {
-        let others = self.other_owners(partition);
-        if !self.is_regional(partition.placement) {
-            return others;
-        }
-        let here = self.region_of(self.me);
-        let near: Vec<NodeId> = others
-            .iter()
-            .copied()
-            .filter(|owner| self.region_of(*owner) == here)
-            .collect();
-        if near.is_empty() { others } else { near }
-    }
 }
 
 pub(crate) fn majority(owners: usize) -> u8 {
@@ -263,4 +116,132 @@ pub(crate) fn majority(owners: usize) -> u8 {
     } else {
         u8::try_from(owners / 2 + 1).unwrap_or(u8::MAX)
     }
+}
+
+/// An owner in the region that serves a request. `client` is the node that the client reached. `None` if the key has no owners.
+pub(crate) fn serving(cluster: &Cluster, partition: PartitionId, client: NodeId, mode: Mode) -> Option<NodeId> {
+    let topology = cluster.topology()?;
+    let mut all: Vec<Copies<'_>> = Vec::new();
+    for &owner in topology.preference_list(partition).owners {
+        let region = cluster.region_of(owner);
+        let place = all.iter().position(|copies| copies.region == region);
+        let place = place.unwrap_or_else(|| {
+            all.push(Copies {
+                region,
+                first: owner,
+                count: 0,
+                reachable: 0,
+            });
+            all.len() - 1
+        });
+        all[place].count += 1;
+        all[place].reachable += usize::from(cluster.is_reachable(owner) && !topology.is_lost(owner));
+    }
+    let here = cluster.region_of(client);
+    all.order_by_key(|copies| {
+        (
+            copies.region != here,
+            cluster.round_trip_to(copies.region),
+            copies.region,
+        )
+    });
+    let first = all.first()?;
+    if first.region == here && mode == Mode::Strict {
+        return Some(first.first);
+    }
+    let any = || all.iter().find(|copies| copies.region == here || copies.reachable > 0);
+    let best = all.iter().find(|copies| copies.have_quorum()).or_else(any);
+    Some(best.unwrap_or(first).first)
+}
+
+/// The number of owners whose answers a level counts. `near` is an owner in the region that serves the request.
+pub(crate) fn counted_owners(cluster: &Cluster, partition: PartitionId, near: NodeId, counted: Counted) -> u8 {
+    let owners = cluster
+        .topology()
+        .map_or(&[][..], |topology| topology.preference_list(partition).owners);
+    let region = cluster.region_of(near);
+    let counts = |owner: &&NodeId| counted == Counted::All || cluster.region_of(**owner) == region;
+    u8::try_from(owners.iter().filter(counts).count()).unwrap_or(u8::MAX)
+}
+
+/// The longest round trip to the coordinator, or to a reachable owner that the request waits for.
+pub(crate) fn longest_round_trip(
+    cluster: &Cluster,
+    coordinator: NodeId,
+    partition: PartitionId,
+    counted: Counted,
+) -> Duration {
+    let owners = match (counted, cluster.topology()) {
+        (Counted::All | Counted::EachRegion, Some(topology)) if cluster.round_trips.measured_at.is_some() => {
+            topology.preference_list(partition).owners
+        }
+        _ => &[],
+    };
+    let nodes = owners
+        .iter()
+        .filter(|owner| cluster.is_reachable(**owner))
+        .chain([&coordinator]);
+    let distances = nodes.map(|node| cluster.round_trip_to(cluster.region_of(*node)));
+    distances.max().unwrap_or_default()
+}
+
+/// How many members must store a consumer or a revocation: a majority of those in regions that can be reached.
+pub(crate) fn majority_to_publish(cluster: &Cluster) -> usize {
+    let members = cluster.ring.members();
+    let present: BTreeSet<&str> = members
+        .iter()
+        .filter(|member| cluster.is_reachable(**member))
+        .map(|member| cluster.region_of(*member))
+        .gather();
+    let counted = members
+        .iter()
+        .filter(|member| present.contains(cluster.region_of(**member)));
+    counted.count() / 2 + 1
+}
+
+/// The regions whose owners have answered and count, for the client. `None` if the bucket has no regions.
+pub(crate) fn regions_answering(cluster: &Cluster, partition: PartitionId, quorum: &Quorum) -> Option<String> {
+    regions_of_nodes(cluster, partition.placement, quorum.answerers())
+}
+
+/// Where a page comes from, if these nodes have answered, and said how far they are behind.
+pub(crate) fn served_by(
+    cluster: &Cluster,
+    placement: Placement,
+    nodes: &[(NodeId, Option<Duration>)],
+) -> Option<Served> {
+    let region = regions_of_nodes(cluster, placement, nodes.iter().map(|(node, _)| *node));
+    Some(Served {
+        region: region.filter(|_| !placement.is_strong())?,
+        behind: nodes.iter().filter_map(|(_, behind)| *behind).max(),
+    })
+}
+
+fn regions_of_nodes(cluster: &Cluster, placement: Placement, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
+    if !cluster.ring.is_regional(placement) {
+        return None;
+    }
+    let mut regions: Vec<&str> = nodes.map(|node| cluster.region_of(node)).collect();
+    regions.order();
+    regions.dedup();
+    if regions.is_empty() {
+        // Only owners have answered that have not caught up since their restart, such as this one.
+        regions.push(cluster.region_of(cluster.me));
+    }
+    Some(regions.join(", "))
+}
+
+/// The other owners in this node's region that answer reads of a partition. If the bucket has no regions, or no other copy here: all others.
+pub(crate) fn near_owners(cluster: &Cluster, partition: PartitionId) -> Vec<NodeId> {
+    let others = cluster.ring.other_owners(partition);
+    if !cluster.ring.is_regional(partition.placement) {
+        return others;
+    }
+    let here = cluster.region_of(cluster.me);
+    let near: Vec<NodeId> = others
+        .iter()
+        .copied()
+        .filter(|owner| cluster.region_of(*owner) == here)
+        .collect();
+    if near.is_empty() { others } else { near }
 }

@@ -8,11 +8,12 @@ use annulus_coordinator::Failure;
 use annulus_membership::{ClusterId, Secret};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Refusal;
-use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Ring, Topology};
+use annulus_ring::{Address, Bucket, Key, NodeId, PartitionId, Placement, Regions, Ring, Topology};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
-use crate::cluster::distance::Distances;
+use crate::cluster::distance::{Distance, Distances};
+use crate::settings::Settings;
 
 /// A cluster that has formed, and its present ring.
 #[derive(Debug)]
@@ -21,8 +22,8 @@ pub(crate) struct Formed {
     pub(crate) key: TokenKey,
     pub(crate) topology: Arc<Topology>,
     /// See [`Topology::voters`].
-    pub(super) voters: Vec<NodeId>,
-    pub(super) distances: Distances,
+    voters: Vec<NodeId>,
+    distances: Distances,
 }
 
 impl Formed {
@@ -37,37 +38,61 @@ impl Formed {
     }
 }
 
-impl Cluster {
-    pub(crate) fn formed(&self) -> Result<&Formed, Failure> {
-        let reason = || {
-            self.membership
-                .formation_status()
-                .unwrap_or_else(|| "waiting for a member to send the ring".into())
-        };
-        self.formed
-            .as_ref()
-            .ok_or_else(|| Failure::NotReady { reason: reason() })
+/// The ring from this node's point of view. Until the cluster has formed, nobody owns anything.
+#[derive(Debug)]
+pub(crate) struct OwnRing {
+    pub(super) me: NodeId,
+    replicas_at_founding: u8,
+    formed: Option<Formed>,
+}
+
+impl OwnRing {
+    pub(super) fn new(me: NodeId, settings: &Settings, formed: Option<Formed>) -> OwnRing {
+        OwnRing {
+            me,
+            replicas_at_founding: settings.replicas,
+            formed,
+        }
     }
 
-    pub(crate) fn topology(&self) -> Option<&Topology> {
+    pub(super) fn formed(&self) -> Option<&Formed> {
+        self.formed.as_ref()
+    }
+
+    pub(super) fn topology(&self) -> Option<&Topology> {
         self.formed.as_ref().map(|formed| &*formed.topology)
     }
 
-    /// 0 if there is no cluster yet.
-    pub(crate) fn epoch(&self) -> u64 {
-        self.topology().map_or(0, Topology::epoch)
+    /// See [`Topology::members`].
+    pub(crate) fn members(&self) -> BTreeSet<NodeId> {
+        self.topology().map(Topology::members).unwrap_or_default()
     }
 
-    pub(crate) fn actor(&self) -> Actor {
-        Actor {
-            node: self.me.0,
-            incarnation: self.incarnation,
-        }
+    pub(crate) fn member_count(&self) -> usize {
+        self.topology().map_or(0, |topology| topology.ring().members().len())
+    }
+
+    pub(crate) fn majority(&self) -> usize {
+        self.member_count() / 2 + 1
+    }
+
+    pub(crate) fn count_members(&self, counts: impl Fn(NodeId) -> bool) -> usize {
+        self.members().into_iter().filter(|&member| counts(member)).count()
+    }
+
+    /// The members that should vote. The log's own configuration follows this within moments.
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        self.formed.as_ref().map_or(&[], |formed| &formed.voters)
+    }
+
+    pub(crate) fn distance_to(&self, node: NodeId) -> Distance {
+        let formed = self.formed.as_ref();
+        formed.map_or(Distance::SameZone, |formed| formed.distances.to(node))
     }
 
     pub(crate) fn replicas(&self) -> u8 {
         self.topology()
-            .map_or(self.settings.replicas, |topology| topology.ring().replicas())
+            .map_or(self.replicas_at_founding, |topology| topology.ring().replicas())
     }
 
     /// The placement of buckets that declare nothing.
@@ -85,12 +110,6 @@ impl Cluster {
     pub(crate) fn placement_of(&self, bucket: &Bucket, declared: Placement) -> Placement {
         let layout = self.topology().map(Topology::ring).map(Ring::layout);
         layout.map_or(declared, |layout| layout.placement_of(bucket, declared))
-    }
-
-    /// Only the number of `declared` counts.
-    pub(crate) fn address(&self, bucket: &Bucket, key: &Key, declared: Placement) -> Result<Address, Failure> {
-        let layout = self.formed()?.topology.ring().layout();
-        Ok(layout.address(bucket.clone(), key.clone(), declared))
     }
 
     /// Refuses a peer's request from an epoch in which the key may have had other owners.
@@ -156,11 +175,11 @@ impl Cluster {
         holders
     }
 
-    pub(crate) fn is_ring_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.topology().is_some_and(|topology| topology.change().is_some())
     }
 
-    /// The partitions that this node stores. See [`Cluster::holds`].
+    /// The partitions that this node stores. See [`OwnRing::holds`].
     pub(crate) fn held(&self) -> Vec<PartitionId> {
         self.partitions_where(|partition| self.holds(partition))
     }
@@ -191,9 +210,76 @@ impl Cluster {
             .is_some_and(|topology| topology.takes_hints(owner, partition))
     }
 
+    /// Whether the owners that answer reads of a placement live in given regions.
+    pub(crate) fn is_regional(&self, placement: Placement) -> bool {
+        placement.is_definable()
+            && self
+                .topology()
+                .is_none_or(|topology| topology.ring().is_regional(placement))
+    }
+
+    /// The same for the owners that writes need in addition, while the ring changes.
+    pub(crate) fn is_regional_in_other_ring(&self, placement: Placement) -> bool {
+        let other = || self.topology().and_then(Topology::other_ring);
+        placement.is_definable() && other().is_some_and(|ring| ring.is_regional(placement))
+    }
+
+    /// In which regions the copies of a bucket live now, if it says so.
+    pub(crate) fn regions_of(&self, placement: Placement) -> Option<&Regions> {
+        self.topology()?.ring().regions_of(placement)
+    }
+
+    /// Why a key has no owners.
+    pub(crate) fn no_owners(&self, placement: Placement) -> Failure {
+        let reason = match self.regions_of(placement) {
+            None => "this node does not know yet in which regions the bucket's copies live; try again".to_owned(),
+            Some(regions) => {
+                let names: Vec<&str> = regions.iter().map(|(region, _)| region).collect();
+                format!(
+                    "no node of the ring is in region {}, where the bucket's copies live; add nodes there, or declare other regions",
+                    names.join(" or ")
+                )
+            }
+        };
+        Failure::NotReady { reason }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn formed(&self) -> Result<&Formed, Failure> {
+        let reason = || {
+            self.membership
+                .formation_status()
+                .unwrap_or_else(|| "waiting for a member to send the ring".into())
+        };
+        self.ring.formed().ok_or_else(|| Failure::NotReady { reason: reason() })
+    }
+
+    pub(crate) fn topology(&self) -> Option<&Topology> {
+        self.ring.topology()
+    }
+
+    /// 0 if there is no cluster yet.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.topology().map_or(0, Topology::epoch)
+    }
+
+    pub(crate) fn actor(&self) -> Actor {
+        Actor {
+            node: self.me.0,
+            incarnation: self.incarnation,
+        }
+    }
+
+    /// Only the number of `declared` counts.
+    pub(crate) fn address(&self, bucket: &Bucket, key: &Key, declared: Placement) -> Result<Address, Failure> {
+        let layout = self.formed()?.topology.ring().layout();
+        Ok(layout.address(bucket.clone(), key.clone(), declared))
+    }
+
     /// Tells membership which nodes have a place in the ring, so that it keeps dialling them.
     pub(crate) fn note_ring(&mut self) {
-        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let members = self.ring.members();
         self.membership.set_ring(members);
     }
 
@@ -213,6 +299,6 @@ impl Cluster {
             "a node stays in its cluster"
         );
         let formed = Formed::new(self.me, id, &key, topology);
-        self.formed.replace(formed).map(|before| before.topology)
+        self.ring.formed.replace(formed).map(|before| before.topology)
     }
 }

@@ -16,7 +16,7 @@ impl Cluster {
     pub(crate) fn check_place(&self) -> Result<(), Failure> {
         let reason = match (self.membership.replaced_by(), self.membership.doubt()) {
             (Some(duplicate), _) => format!("a later process with its name has replaced it, at {}", duplicate.peer),
-            (None, Some(address)) if self.reachable_peers().len() + 1 < self.majority() => {
+            (None, Some(address)) if self.reachable_peers().len() + 1 < self.ring.majority() => {
                 format!("another process with its name may have replaced it, at {address}")
             }
             _ => return Ok(()),
@@ -28,7 +28,7 @@ impl Cluster {
     pub(crate) fn try_end_startup(&mut self) {
         let Some(at) = self.startup_ends_at else { return };
         let peers = self.reachable_peers().len();
-        if at <= self.now.monotonic || (self.is_epoch_confirmed() && peers + 1 >= self.majority()) {
+        if at <= self.now() || (self.is_epoch_confirmed() && peers + 1 >= self.ring.majority()) {
             self.startup_ends_at = None;
         }
     }
@@ -52,6 +52,6 @@ impl Cluster {
 
     /// Whether the other members have had time to call since this node started.
     pub(crate) fn has_waited_for_peers(&self) -> bool {
-        self.started + STARTUP_WAIT <= self.now.monotonic
+        self.started + STARTUP_WAIT <= self.now()
     }
 }

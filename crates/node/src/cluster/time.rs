@@ -20,6 +20,7 @@ use annulus_ring::{Member, NodeId};
 pub(crate) use self::clocks::ClusterTime;
 use self::clocks::{NOTICED_STEP, TOLERANCE, ahead_of_monotonic, wall_millis};
 use crate::cluster::Cluster;
+use crate::cluster::ring::OwnRing;
 use crate::outbox::Outbox;
 use crate::settings::Now;
 
@@ -30,28 +31,30 @@ const READS_FOR: Duration = Duration::from_secs(1);
 /// Clients' requests that arrive this soon after a pause may have waited during all of it.
 const BACKLOG: Duration = Duration::from_secs(5);
 
-impl Cluster {
+impl ClusterTime {
     /// Sets the node's current time. If this machine's wall clock is wrong, the majority's time replaces it.
-    pub(crate) fn set_time(&mut self, outbox: &mut Outbox, now: Now) {
+    pub(crate) fn set(&mut self, ring: &OwnRing, outbox: &mut Outbox, now: Now) {
         self.now = now;
-        let time = &mut self.time;
-        if now.monotonic.saturating_duration_since(time.last_step) > PAUSED {
-            time.reads_until = now.monotonic + READS_FOR;
-            let earlier = time.pause.filter(|(_, until)| time.last_step < *until);
-            let began = earlier.map_or(time.last_step, |(began, _)| began);
-            time.pause = Some((began, now.monotonic + BACKLOG));
+        if now.monotonic.saturating_duration_since(self.last_step) > PAUSED {
+            self.reads_until = now.monotonic + READS_FOR;
+            let earlier = self.pause.filter(|(_, until)| self.last_step < *until);
+            let began = earlier.map_or(self.last_step, |(began, _)| began);
+            self.pause = Some((began, now.monotonic + BACKLOG));
         }
-        time.last_step = now.monotonic;
-        time.wall_millis = now.wall_millis;
+        self.last_step = now.monotonic;
+        self.own_wall_millis = now.wall_millis;
         let own = ahead_of_monotonic(now.wall_millis, now.monotonic);
-        time.was_set |= own.abs_diff(time.own) > NOTICED_STEP;
-        if time.is_outdated || time.was_set {
-            time.own = own;
-            let members = self.formed.iter().flat_map(|formed| formed.topology.ring().members());
-            time.judge(now.monotonic, self.me, members.map(Member::id));
+        self.was_set |= own.abs_diff(self.own) > NOTICED_STEP;
+        if self.is_outdated || self.was_set {
+            self.own = own;
+            let members = ring
+                .topology()
+                .into_iter()
+                .flat_map(|topology| topology.ring().members());
+            self.judge(now.monotonic, ring.me, members.map(Member::id));
             self.warn_of_clock(outbox);
         }
-        if let Some(clock) = self.time.replacement()
+        if let Some(clock) = self.replacement()
             && !planted(Mutant::OwnClockTrusted)
         {
             self.now.wall_millis = wall_millis(clock, now.monotonic);
@@ -63,12 +66,12 @@ impl Cluster {
         if planted(Mutant::JumpEndsValues) {
             return 0;
         }
-        self.time.jumps.since(self.now(), stamp.millis)
+        self.jumps.since(self.now.monotonic, stamp.millis)
     }
 
     /// What the clock that gave this timestamp would show now.
     pub(crate) fn wall_millis_of(&self, stamp: Timestamp) -> u64 {
-        self.wall_millis().saturating_sub_signed(self.jump_since(stamp))
+        self.now.wall_millis.saturating_sub_signed(self.jump_since(stamp))
     }
 
     /// The time by which a whole key expires: the earliest of the clocks that have stamped its versions.
@@ -78,43 +81,34 @@ impl Cluster {
             .iter()
             .filter(|(_, version)| version.expires.is_some());
         let clocks = expiring.map(|(_, version)| self.wall_millis_of(version.modified));
-        clocks.min().unwrap_or(self.wall_millis())
+        clocks.min().unwrap_or(self.now.wall_millis)
     }
 
     /// When a `ttl` ends that begins with this timestamp. It is not early by any clock that may be right.
     pub(crate) fn end_of(&self, stamp: Timestamp, ttl: Duration) -> u64 {
         let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        stamp.millis.saturating_add(ttl).saturating_add(self.time.doubt)
+        stamp.millis.saturating_add(ttl).saturating_add(self.doubt)
     }
 
     /// What the earliest and the latest former clock would show now. Both are the present time unless the clock has jumped.
     pub(crate) fn wall_millis_of_any(&self) -> RangeInclusive<u64> {
-        let (least, most) = self.time.jumps.bounds();
-        self.wall_millis().saturating_sub_signed(most)..=self.wall_millis().saturating_sub_signed(least)
+        let (least, most) = self.jumps.bounds();
+        self.now.wall_millis.saturating_sub_signed(most)..=self.now.wall_millis.saturating_sub_signed(least)
     }
 
     /// When this node was paused, if a request that arrives now may have waited since then.
     pub(crate) fn paused_since(&self) -> Option<Instant> {
-        let (began, until) = self.time.pause?;
-        (self.now() < until).then_some(began)
+        let (began, until) = self.pause?;
+        (self.now.monotonic < until).then_some(began)
     }
 
-    /// A timestamp after all that the peers have given so far. `None` unless a peer's clock is ahead.
-    pub(crate) fn latest_stamp_of_peers(&self) -> Option<Timestamp> {
-        let (now, time) = (self.now, &self.time);
-        let own = ahead_of_monotonic(now.wall_millis, now.monotonic);
-        let is_ahead = |&(peer, clock): &(&NodeId, &i64)| {
-            // Time has overtaken the timestamps of a peer that has been silent for long.
-            let is_recent = || self.membership.silence(*peer, now.monotonic) < MAX_SKEW;
-            (1..=TOLERANCE).contains(&clock.saturating_sub(own)) && is_recent()
-        };
-        let latest = time.peers.iter().filter(is_ahead).map(|(_, clock)| *clock).max()?;
-        let millis = wall_millis(latest, now.monotonic) + 1;
-        Some(Timestamp { millis, logical: 0 })
+    /// A peer sent its monotonic clock, and its wall clock in milliseconds since the Unix epoch.
+    pub(crate) fn hear(&mut self, peer: NodeId, monotonic: Instant, wall_millis: u64) {
+        self.on_peer_time(self.now.monotonic, peer, Now { monotonic, wall_millis });
     }
 
     fn warn_of_clock(&self, outbox: &mut Outbox) {
-        let correction = self.time.correction();
+        let correction = self.correction();
         if correction != 0 {
             let text = format!(
                 "This machine's clock is {} {} the time that a majority of the members last agreed on. The node uses the \
@@ -126,32 +120,15 @@ impl Cluster {
         }
     }
 
-    /// Whether this node may give timestamps to writes. It may not if the clock of a reachable peer differs by more than
-    /// [`MAX_SKEW`] and no majority shows which of the two is wrong.
-    pub(crate) fn check_time(&self) -> Result<(), Failure> {
-        let time = &self.time;
-        if time.is_known() {
-            return Ok(());
-        }
-        let differs = |&(_, clock): &(&NodeId, &i64)| clock.abs_diff(time.own) > 2 * TOLERANCE.unsigned_abs();
-        let mut differing = time.peers.iter().filter(differs);
-        match differing.find(|&(&peer, _)| self.membership.is_reachable(peer)) {
-            None => Ok(()),
-            Some((&peer, &clock)) => Err(Failure::NotReady {
-                reason: format!(
-                    "the clocks of this node and of {} differ by {}, and no majority of the members shows which is \
-                     wrong; correct the wrong one",
-                    self.name_of(peer),
-                    in_words(clock.saturating_sub(time.own)),
-                ),
-            }),
-        }
+    /// The cluster's time so long ago, or a little before.
+    pub(crate) fn wall_millis_before(&self, ago: std::time::Duration) -> u64 {
+        let millis = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+        self.now.wall_millis.saturating_sub(millis.saturating_add(1))
     }
 
-    /// A peer sent its monotonic clock, and its wall clock in milliseconds since the Unix epoch.
-    pub(crate) fn hear_time(&mut self, peer: NodeId, monotonic: Instant, wall_millis: u64) {
-        self.time
-            .on_peer_time(self.now.monotonic, peer, Now { monotonic, wall_millis });
+    /// The monotonic time and the cluster's time together.
+    pub(crate) fn clocks(&self) -> Now {
+        self.now
     }
 }
 
@@ -163,5 +140,41 @@ fn in_words(millis: i64) -> String {
         7_200.. => format!("{} hours", seconds / 3600),
         120.. => format!("{} minutes", seconds / 60),
         _ => format!("{seconds} seconds"),
+    }
+}
+
+/// A timestamp after all that the peers have given so far. `None` unless a peer's clock is ahead.
+pub(crate) fn latest_stamp_of_peers(cluster: &Cluster) -> Option<Timestamp> {
+    let (now, time) = (cluster.time.clocks(), &cluster.time);
+    let own = ahead_of_monotonic(now.wall_millis, now.monotonic);
+    let is_ahead = |&(peer, clock): &(&NodeId, &i64)| {
+        // Time has overtaken the timestamps of a peer that has been silent for long.
+        let is_recent = || cluster.membership.silence(*peer, now.monotonic) < MAX_SKEW;
+        (1..=TOLERANCE).contains(&clock.saturating_sub(own)) && is_recent()
+    };
+    let latest = time.peers.iter().filter(is_ahead).map(|(_, clock)| *clock).max()?;
+    let millis = wall_millis(latest, now.monotonic) + 1;
+    Some(Timestamp { millis, logical: 0 })
+}
+
+/// Whether this node may give timestamps to writes. It may not if the clock of a reachable peer differs by more than
+/// [`MAX_SKEW`] and no majority shows which of the two is wrong.
+pub(crate) fn check_time(cluster: &Cluster) -> Result<(), Failure> {
+    let time = &cluster.time;
+    if time.is_known() {
+        return Ok(());
+    }
+    let differs = |&(_, clock): &(&NodeId, &i64)| clock.abs_diff(time.own) > 2 * TOLERANCE.unsigned_abs();
+    let mut differing = time.peers.iter().filter(differs);
+    match differing.find(|&(&peer, _)| cluster.membership.is_reachable(peer)) {
+        None => Ok(()),
+        Some((&peer, &clock)) => Err(Failure::NotReady {
+            reason: format!(
+                "the clocks of this node and of {} differ by {}, and no majority of the members shows which is \
+                 wrong; correct the wrong one",
+                cluster.name_of(peer),
+                in_words(clock.saturating_sub(time.own)),
+            ),
+        }),
     }
 }

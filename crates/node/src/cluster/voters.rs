@@ -1,19 +1,14 @@
 //! Who decides changes of the metadata at this moment, by what the nodes advertise.
 
 use annulus_membership::{Advertised, Edition, Role};
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
 
 impl Cluster {
     /// The edition of this node's metadata. It may not be durable yet.
     pub(crate) fn edition(&self) -> Edition {
-        self.lineage.edition()
-    }
-
-    /// The members that should vote. The log's own configuration follows this within moments.
-    pub(crate) fn voters(&self) -> &[NodeId] {
-        self.formed.as_ref().map_or(&[], |formed| &formed.voters)
+        self.generations.lineage().edition()
     }
 
     /// What a node has advertised last. `None` if it cannot be reached.
@@ -37,25 +32,25 @@ impl Cluster {
             } if edition.generation == self.edition().generation => Some((node, term)),
             _ => None,
         };
-        let members = self.topology().map(Topology::members).unwrap_or_default();
+        let members = self.ring.members();
         members.into_iter().filter_map(claim).max_by_key(|(_, term)| *term)
     }
 
     /// Whether this node has all decisions that the leader had at its last heartbeat.
     pub(crate) fn is_current(&self) -> bool {
         let said = self.leader().and_then(|(leader, _)| self.advertised(leader));
-        said.is_some_and(|said| self.lineage.includes(said.edition))
+        said.is_some_and(|said| self.generations.lineage().includes(said.edition))
     }
 
     /// Whether there is a leader, or will be one without an operator's help. If all members run, they can always begin a new generation.
     pub(crate) fn may_decide(&self) -> bool {
-        self.count_able_voters() > self.voters().len() / 2
+        self.count_able_voters() > self.ring.voters().len() / 2
             || self.leader().is_some()
             || self.members_if_all_reachable().is_some()
     }
 
     fn count_able_voters(&self) -> usize {
-        let able = self.voters().iter().filter_map(|voter| self.advertised(*voter));
+        let able = self.ring.voters().iter().filter_map(|voter| self.advertised(*voter));
         able.filter(|said| said.role != Role::Learner).count()
     }
 
@@ -65,14 +60,14 @@ impl Cluster {
             return "the voters have no leader that this node reaches; try again, and check the network if this lasts"
                 .to_owned();
         }
-        let mut absent = self.topology().map(Topology::members).unwrap_or_default();
+        let mut absent = self.ring.members();
         absent.retain(|member| !self.is_reachable(*member));
-        let need = if self.lineage.is_imported() {
+        let need = if self.generations.lineage().is_imported() {
             "after the upgrade, all nodes must have run together once".to_owned()
         } else {
             format!(
                 "a majority of the {} voters must agree, and this node reaches only {} that can vote",
-                self.voters().len(),
+                self.ring.voters().len(),
                 self.count_able_voters()
             )
         };

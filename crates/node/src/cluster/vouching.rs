@@ -39,6 +39,23 @@ pub(crate) struct Vouches {
     safe_peers: BTreeSet<NodeId>,
 }
 
+impl Vouches {
+    /// The node has founded its cluster.
+    pub(crate) fn trust_incarnation(&mut self) {
+        self.is_safe = true;
+    }
+
+    /// Whether this node was restored and does not serve yet. It may have missed any declaration, so it must not answer its peers either.
+    pub(crate) fn waits_after_restore(&self) -> bool {
+        self.is_restored
+    }
+
+    /// Whether this node's incarnation is known to be later than all its earlier ones.
+    pub(crate) fn is_incarnation_safe(&self) -> bool {
+        self.is_safe
+    }
+}
+
 impl Cluster {
     pub(crate) fn vouching_for(&self, peer: NodeId) -> Vouching {
         // A ballot may have closed incarnations without a node that is no member.
@@ -50,21 +67,16 @@ impl Cluster {
             .record(peer)
             .filter(|_| is_member && self.vouches.safe_peers.contains(&peer));
         Vouching {
-            is_safe: self.is_incarnation_safe(),
+            is_safe: self.vouches.is_incarnation_safe(),
             vouched: record.map(|record| record.incarnation),
         }
     }
 
     pub(crate) fn hear_vouching(&mut self, peer: NodeId, said: Vouching) {
-        if !self.is_incarnation_safe() && said.vouched.is_some_and(|latest| latest <= self.incarnation) {
+        if !self.vouches.is_incarnation_safe() && said.vouched.is_some_and(|latest| latest <= self.incarnation) {
             self.vouches.is_safe = true;
         }
         self.vouches.safe_peers.extend(said.is_safe.then_some(peer));
-    }
-
-    /// The node has founded its cluster.
-    pub(crate) fn trust_incarnation(&mut self) {
-        self.vouches.is_safe = true;
     }
 
     pub(super) fn note_restore(&mut self, records: &mut impl Records, outbox: &mut Outbox) {
@@ -72,7 +84,7 @@ impl Cluster {
         records::put_restored(records, true);
         if self.settings.is_restored {
             // The operator has chosen this disk.
-            self.set_kept_out(records, false);
+            self.generations.set_kept_out(records, false);
         }
         let text = "The data directory was restored from a backup. The node serves once it has reached a member that has kept running, or all \
                     members.";
@@ -81,13 +93,8 @@ impl Cluster {
 
     /// The ring of a restored node that nobody has vouched for, until it serves.
     fn restored_ring(&self) -> Option<&Topology> {
-        let is_waiting = self.vouches.is_restored && !self.is_incarnation_safe();
+        let is_waiting = self.vouches.is_restored && !self.vouches.is_incarnation_safe();
         self.topology().filter(|_| is_waiting)
-    }
-
-    /// Whether this node was restored and does not serve yet. It may have missed any declaration, so it must not answer its peers either.
-    pub(crate) fn waits_after_restore(&self) -> bool {
-        self.vouches.is_restored
     }
 
     /// Why a restored node does not serve yet. `None` if it waits for nothing.
@@ -113,17 +120,12 @@ impl Cluster {
 
     /// Whether this node was restored a moment ago, so that members which its backup lacks may still call.
     pub(crate) fn awaits_later_members(&self) -> bool {
-        self.restored_ring().is_some() && self.now.monotonic < self.started + LATER_MEMBERS_CALL
+        self.restored_ring().is_some() && self.now() < self.started + LATER_MEMBERS_CALL
     }
 
     /// Whether this node serves, and has run for so long that a member which its disk does not know would have called.
     pub(crate) fn has_gone_on(&self) -> bool {
-        self.is_incarnation_safe() && self.started + LATER_MEMBERS_CALL <= self.now.monotonic
-    }
-
-    /// Whether this node's incarnation is known to be later than all its earlier ones.
-    pub(crate) fn is_incarnation_safe(&self) -> bool {
-        self.vouches.is_safe
+        self.vouches.is_incarnation_safe() && self.started + LATER_MEMBERS_CALL <= self.now()
     }
 
     /// Declares the incarnation safe if this node is about to serve. Returns whether it must first skip ahead. `is_followed` says whether another
@@ -133,10 +135,10 @@ impl Cluster {
         records: &mut impl Records,
         is_followed: impl FnOnce() -> bool,
     ) -> bool {
-        if self.is_incarnation_safe() && !self.vouches.is_restored {
+        if self.vouches.is_incarnation_safe() && !self.vouches.is_restored {
             return false;
         }
-        let serves = self.formed.is_some() && self.startup_ends_at.is_none();
+        let serves = self.topology().is_some() && self.startup_ends_at.is_none();
         if !serves || self.wait_after_restore().is_some() {
             return false;
         }
@@ -144,7 +146,7 @@ impl Cluster {
         if was_restored {
             records::put_restored(records, false);
         }
-        if self.is_incarnation_safe() {
+        if self.vouches.is_incarnation_safe() {
             return false;
         }
         self.vouches.is_safe = true;

@@ -6,6 +6,7 @@ use annulus_coordinator::{BackupRequest, ConsumerName, ConsumerSpec, Failure, Fe
 use annulus_ring::{Bucket, NodeId};
 
 use crate::cluster::Cluster;
+use crate::cluster::token::open_feed_token;
 use crate::control::Control;
 use crate::control::consumer::put_consumer;
 use crate::control::list_buckets::{Purpose, list_buckets};
@@ -37,7 +38,7 @@ fn earliest(cluster: &Cluster, name: &ConsumerName, tokens: &[(Bucket, String)])
     let mut covered = BTreeMap::<NodeId, Place>::new();
     let mut last = None;
     for (bucket, token) in tokens {
-        let position = cluster.open_feed_token(bucket, token)?;
+        let position = open_feed_token(cluster, bucket, token)?;
         for (node, place) in position.sources.iter().chain(&position.covered) {
             let known = covered.entry(*node).or_insert(*place);
             *known = *place.min(known);

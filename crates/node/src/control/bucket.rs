@@ -54,7 +54,11 @@ fn survives(cluster: &Cluster, shape: Option<&Shape>, config: &BucketConfig) -> 
     };
     // A small or pinned ring has fewer owners than `n` says.
     let owners = cluster.topology().and_then(|topology| {
-        let first = topology.ring().partitions().ids(cluster.usual_placement()).next()?;
+        let first = topology
+            .ring()
+            .partitions()
+            .ids(cluster.ring.usual_placement())
+            .next()?;
         u8::try_from(topology.preference_list(first).owners.len()).ok()
     });
     let counts_regions = levels.iter().any(|level| level.counted() != Counted::All);

@@ -22,13 +22,13 @@ pub(super) fn declared_shape(cluster: &Cluster, spec: &BucketSpec) -> Result<Sha
             ),
         }),
         (Some(regions), _) => Ok(Shape::InRegions(regions.clone())),
-        (None, n) => shape_anywhere(cluster, n.unwrap_or(cluster.replicas())),
+        (None, n) => shape_anywhere(cluster, n.unwrap_or(cluster.ring.replicas())),
     }
 }
 
 /// The shape with `n` copies and no regions.
 pub(super) fn shape_anywhere(cluster: &Cluster, n: u8) -> Result<Shape, Failure> {
-    let most = cluster.replicas();
+    let most = cluster.ring.replicas();
     let advice = match n {
         0 => "",
         _ if n > most => "; for more copies, name how many each region has, in `regions`",

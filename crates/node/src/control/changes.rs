@@ -218,13 +218,18 @@ impl Change {
                     let (stored, behind): (BTreeSet<NodeId>, BTreeSet<NodeId>) = cluster
                         .reachable_nodes()
                         .partition(|node| cluster.has_stored(*node, *edition));
-                    let has_majority = 2 * cluster.voters().iter().filter(|voter| stored.contains(voter)).count()
-                        > cluster.voters().len();
+                    let has_majority = 2 * cluster
+                        .ring
+                        .voters()
+                        .iter()
+                        .filter(|voter| stored.contains(voter))
+                        .count()
+                        > cluster.ring.voters().len();
                     if !behind.is_empty() && !is_over && !(has_majority && *since + SPREAD <= now) {
                         return None;
                     }
                     // A new generation keeps only applied decisions, so at least two nodes must have applied this one.
-                    if !has_majority && stored.len() < 2 && cluster.voters().len() > 1 {
+                    if !has_majority && stored.len() < 2 && cluster.ring.voters().len() > 1 {
                         return Some(Err(too_late(Outcome::Unknown)));
                     }
                     (self.unreached, self.is_current) = (cluster.names_outside(&stored), true);

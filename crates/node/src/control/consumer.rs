@@ -8,6 +8,7 @@ use annulus_protocol::ConsumerRecord;
 use crate::catalog::Catalog;
 use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
+use crate::cluster::token::open_feed_token;
 use crate::control::Control;
 use crate::control::gossiped::publish;
 use crate::data::store::Store;
@@ -105,7 +106,7 @@ fn new_consumer(
         };
         return Ok(known.filter(is_same).cloned().unwrap_or(new));
     };
-    let position = cluster.open_feed_token(&spec.bucket, &token)?;
+    let position = open_feed_token(cluster, &spec.bucket, &token)?;
     let differs = |parameter, detail: &str| {
         let detail = format!("the token belongs to a feed with another {parameter}; {detail}");
         Err(Failure::Invalid { parameter, detail })

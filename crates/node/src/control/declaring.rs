@@ -11,7 +11,7 @@ use annulus_coordinator::{
 };
 use annulus_metadata::Update;
 use annulus_protocol::BucketRecord;
-use annulus_ring::{Bucket, NodeId, Topology};
+use annulus_ring::{Bucket, NodeId};
 use bytes::Bytes;
 
 use self::record::{Plan, plan};
@@ -135,7 +135,7 @@ impl Declaring {
             (Proposed::Record(config, change), News::Decided(..)) => return Ok(self.answer(control, config, change)),
             (Proposed::Seal, News::Decided(index, stored)) => {
                 self.seal = Some(index);
-                let members = control.cluster.topology().map(Topology::members).unwrap_or_default();
+                let members = control.cluster.ring.members();
                 let unaware: Vec<NodeId> = members.into_iter().filter(|member| !stored.contains(member)).collect();
                 self.check_sealed_without(control, &unaware)?;
             }
@@ -236,7 +236,7 @@ impl Declaring {
         {
             return Err(too_many_away(
                 cluster,
-                cluster.count_members(|member| !cluster.is_reachable(member)),
+                cluster.ring.count_members(|member| !cluster.is_reachable(member)),
             ));
         }
         Ok(Next::List(ListRequest {
@@ -310,14 +310,15 @@ fn writes_to_majority(cluster: &Cluster, config: &BucketConfig) -> bool {
             Level::Quorum | Level::EachQuorum | Level::All => true,
             Level::LocalQuorum => false,
             level => {
-                level.required(cluster.copies_of(config.placement)) > Some(cluster.copies_of(config.placement) / 2)
+                level.required(cluster.ring.copies_of(config.placement))
+                    > Some(cluster.ring.copies_of(config.placement) / 2)
             }
         }
 }
 
 /// The refusal if so many members that are away may have keys of the bucket, or take some.
 fn too_many_away(cluster: &Cluster, away: usize) -> Failure {
-    let all = cluster.member_count();
+    let all = cluster.ring.member_count();
     cluster.too_few_members(all, all.saturating_sub(away), Outcome::None)
 }
 

@@ -8,6 +8,7 @@ use annulus_protocol::{ClusterProgress, LinkProgress, Message};
 use annulus_ring::NodeId;
 
 use crate::catalog::gossiped::Gossiped;
+use crate::cluster::regions::majority_to_publish;
 use crate::control::{Behaviour, Control, ControlPlane};
 use crate::data::store::durable::Completion;
 use crate::outbox::Outbox;
@@ -70,7 +71,7 @@ pub(super) fn publish<R: Gossiped>(
     waiting.insert(cluster.me());
     let work = Publishing {
         answer: Box::new(answer),
-        required: cluster.majority_to_publish(),
+        required: majority_to_publish(cluster),
         waiting,
         stored: BTreeSet::new(),
     };
@@ -105,7 +106,7 @@ fn advance(control: &mut Control<'_>, task: Box<Task<Publishing>>) {
         stored,
         ..
     } = task.work;
-    let count = control.cluster.count_members(|member| stored.contains(&member));
+    let count = control.cluster.ring.count_members(|member| stored.contains(&member));
     let reply = if count < required {
         Err(control.cluster.too_few_members(required, count, Outcome::Unknown))
     } else {

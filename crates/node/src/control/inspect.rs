@@ -115,7 +115,7 @@ impl Overviews {
         patience: Duration,
     ) {
         let id = control.begin_task(requester, "survey");
-        let round_trips = peers.iter().filter_map(|peer| control.cluster.round_trips().to(*peer));
+        let round_trips = peers.iter().filter_map(|peer| control.cluster.round_trips.to(*peer));
         let deadline = control.cluster.now() + patience + round_trips.max().unwrap_or_default().min(patience * 2);
         let question = match &about {
             About::Key(at) => Question::Key(control.store.wire(control.cluster, at)),

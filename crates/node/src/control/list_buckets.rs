@@ -191,11 +191,11 @@ fn agreed_buckets(cluster: &Cluster, catalog: &Catalog, mut work: BucketsWork) -
     // A node with other declarations has not named the buckets that only it knows to be declared.
     work.complete
         .retain(|_, theirs| *theirs == catalog_fingerprint(catalog));
-    let members = cluster.count_members(|member| work.complete.contains_key(&member));
+    let members = cluster.ring.count_members(|member| work.complete.contains_key(&member));
     let BucketsView { buckets, is_complete } = buckets_view(cluster, catalog, work);
-    let agreed = if members == cluster.member_count() {
+    let agreed = if members == cluster.ring.member_count() {
         Agreed::All
-    } else if is_complete && members >= cluster.majority() {
+    } else if is_complete && members >= cluster.ring.majority() {
         Agreed::Majorities
     } else {
         Agreed::TooFew
@@ -209,8 +209,8 @@ fn survey(cluster: &Cluster, catalog: &Catalog, took: Duration, work: BucketsWor
     Ok(Answer::Surveyed(Box::new(BackupSurvey {
         cluster: cluster.formed()?.id.to_string(),
         wall_ms: cluster.wall_millis(),
-        replicas: cluster.replicas(),
-        complete_until_ms: (agreed > Agreed::TooFew).then(|| cluster.wall_millis_before(took)),
+        replicas: cluster.ring.replicas(),
+        complete_until_ms: (agreed > Agreed::TooFew).then(|| cluster.time.wall_millis_before(took)),
         buckets,
         access: Arc::clone(catalog.shown_access()),
         access_fingerprint: catalog.access_fingerprint(),
@@ -242,24 +242,24 @@ pub(crate) fn on_list_buckets(control: &mut Control<'_>, from: NodeId, request: 
 fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsPart {
     let cluster = &*control.cluster;
     let wanted = |bucket: &Bucket| control.catalog.buckets().config(bucket).is_none();
-    let wall = *cluster.wall_millis_of_any().start();
+    let wall = *cluster.time.wall_millis_of_any().start();
     let listed = control
         .store
         .replica()
-        .list_buckets(cluster.usual_placement(), after, PAGE, &wanted, wall);
+        .list_buckets(cluster.ring.usual_placement(), after, PAGE, &wanted, wall);
     // If the index is damaged, a listing of keys finds that out and starts the recovery.
     let is_readable = listed.is_ok();
     let (buckets, has_more) = listed.unwrap_or_default();
     BucketsPart {
         buckets,
         has_more,
-        is_complete: is_readable && may_list(cluster, control.store, cluster.usual_placement(), Mode::Strict),
+        is_complete: is_readable && may_list(cluster, control.store, cluster.ring.usual_placement(), Mode::Strict),
         catalog: catalog_fingerprint(control.catalog),
     }
 }
 
 fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> BucketsView {
-    let defaults = default_config(cluster.usual_placement());
+    let defaults = default_config(cluster.ring.usual_placement());
     // A bucket that has moved lives on other nodes than the ones whose answers count. If it was deleted, it is listed only if it may have keys.
     let has_answered = |bucket: &Bucket| {
         are_quorums_in(
@@ -288,7 +288,7 @@ fn buckets_view(cluster: &Cluster, catalog: &Catalog, work: BucketsWork) -> Buck
         .gather();
     BucketsView {
         buckets: buckets.into_values().collect(),
-        is_complete: are_quorums_in(cluster, cluster.usual_placement(), &work.complete),
+        is_complete: are_quorums_in(cluster, cluster.ring.usual_placement(), &work.complete),
     }
 }
 

@@ -21,6 +21,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::cluster::Cluster;
+use crate::cluster::silence::gives_up_live_member;
 use crate::control::ceiling::ceiling;
 use crate::control::changes::{self, Changes};
 use crate::control::metadata::{advertise, change_metadata, on_metadata};
@@ -381,7 +382,7 @@ fn apply(control: &mut Control<'_>, index: u64, command: Bytes) -> bool {
 pub(crate) fn on_decided(control: &mut Control<'_>, after: Edition, index: u64, command: Bytes) {
     if after == control.cluster.edition()
         && control.cluster.topology().is_some()
-        && !control.cluster.lineage().is_imported()
+        && !control.cluster.generations.lineage().is_imported()
     {
         apply(control, index, command);
     }
@@ -390,7 +391,8 @@ pub(crate) fn on_decided(control: &mut Control<'_>, after: Edition, index: u64, 
 pub(crate) fn on_envelope(control: &mut Control<'_>, from: NodeId, generation: u64, envelope: Envelope) {
     let (cluster, log) = (&*control.cluster, &mut *control.log);
     // A peer is reachable only after its handshake, which would have shown that this disk is an old copy. And what was loaded may not be synced yet.
-    let is_heard = cluster.is_reachable(from) && !cluster.is_lost(from) && control.store.durable.has_synced_start();
+    let is_heard =
+        cluster.is_reachable(from) && !cluster.ring.is_lost(from) && control.store.durable.has_synced_start();
     if !is_heard
         || cluster.gives_way()
         || generation != log.generation
@@ -420,7 +422,7 @@ fn decode_open(control: &Control<'_>, bytes: Bytes) -> Option<Command> {
     decode(control.cluster, bytes).filter(|command| {
         let is_outdated = command
             .ring()
-            .is_some_and(|next| control.cluster.gives_up_live_member(next));
+            .is_some_and(|next| gives_up_live_member(control.cluster, next));
         !is_outdated && control.catalog.metadata().fate(command) == Fate::Open
     })
 }

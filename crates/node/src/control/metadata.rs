@@ -86,7 +86,7 @@ pub(crate) fn on_metadata(control: &mut Control<'_>, from: NodeId, bytes: Bytes)
         return is_included;
     }
     if own.lineage().is_imported() && theirs.lineage().is_imported() {
-        control.cluster.note_joined(from);
+        control.cluster.generations.note_joined(from);
         control.log.tend_now(control.cluster);
         change_metadata(control, None, |own| own.join_imported(theirs));
         confirm_epoch(control.cluster, control.store);
@@ -98,7 +98,7 @@ pub(crate) fn on_metadata(control: &mut Control<'_>, from: NodeId, bytes: Bytes)
     {
         change_metadata(control, Some(from), |own| own.replace(theirs));
     }
-    control.cluster.lineage().includes(edition)
+    control.cluster.generations.lineage().includes(edition)
 }
 
 /// Handles a ring that this node cannot take. A node outside both rings proposes the peer's ring for the next epoch, and takes it then. Others warn.
@@ -130,11 +130,11 @@ fn may_take_ring(control: &Control<'_>, from: NodeId, theirs: &Topology) -> bool
     if theirs.epoch() == own.epoch() && theirs != own {
         return false;
     }
-    if cluster.lineage().is_imported() {
+    if cluster.generations.lineage().is_imported() {
         // Before there was a log, the peer or this node may have missed a recovery or a restore.
         let is_left_out =
             own.final_ring().member(me).is_some() && !theirs.members().contains(&me) && !theirs.is_lost(me);
-        return is_from_member && !is_left_out && !cluster.is_kept_out();
+        return is_from_member && !is_left_out && !cluster.generations.is_kept_out();
     }
     // If all members were restored, they may have closed incarnations whose writes only later members have. They begin a new generation instead.
     is_from_member || !cluster.has_gone_on() || !control.store.witness.has_served_old_ring(cluster, theirs)
@@ -142,7 +142,7 @@ fn may_take_ring(control: &Control<'_>, from: NodeId, theirs: &Topology) -> bool
 
 /// Sends this node's metadata to a peer that has gossiped an earlier edition.
 pub(super) fn compare_metadata(control: &mut Control<'_>, peer: NodeId, theirs: Edition, settled: Edition) {
-    let (lineage, own) = (control.cluster.lineage(), control.cluster.edition());
+    let (lineage, own) = (control.cluster.generations.lineage(), control.cluster.edition());
     let is_behind = if theirs.generation == own.generation {
         lineage.is_imported() || (theirs.generation == settled.generation && theirs.index < settled.index)
     } else {
@@ -164,7 +164,7 @@ pub(super) fn on_formed(control: &mut Control<'_>, founders: &[Founder], partiti
             });
             change_metadata(control, None, |none| none.replace(first));
             act_in_epoch(control.cluster, control.store);
-            control.cluster.trust_incarnation();
+            control.cluster.vouches.trust_incarnation();
         }
         Err(error) => {
             let text = format!(

@@ -55,7 +55,7 @@ impl ControlPlane {
             clock,
             wall_millis,
         } = heartbeat;
-        control.cluster.hear_time(from, clock, wall_millis);
+        control.cluster.time.hear(from, clock, wall_millis);
         self.membership_event(control, |membership, now, actions| {
             membership.on_heartbeat(now, from, (incarnation, clock), actions);
         });
@@ -100,7 +100,7 @@ impl ControlPlane {
 
     /// A stranger cannot be reached, although membership may notice no change.
     pub(crate) fn note_strangers(&mut self, control: &mut Control<'_>) {
-        while let Some(peer) = control.cluster.take_changed_peer() {
+        while let Some(peer) = control.cluster.generations.take_changed_peer() {
             let liveness = control.cluster.membership().liveness(peer);
             self.on_changed(control, peer, liveness);
         }
@@ -150,12 +150,12 @@ impl ControlPlane {
         match action {
             Action::Send { to, gossip } => {
                 let message = Message::Gossip {
-                    wall_millis: control.cluster.time().own_wall_millis(),
+                    wall_millis: control.cluster.time.own_wall_millis(),
                     gossip: Box::new(gossip),
-                    silent: control.cluster.silent_members(),
+                    silent: control.cluster.silence.own(),
                     consumers_fingerprint: control.catalog.consumers().fingerprint(),
                     is_epoch_confirmed: control.cluster.is_epoch_confirmed(),
-                    is_full: control.cluster.is_full(),
+                    is_full: control.cluster.disks.is_full(),
                     regions: control
                         .store
                         .region_report_for(control.cluster, control.outbox, to)
@@ -281,7 +281,7 @@ impl ControlPlane {
 
 /// Takes the peer's clocks from the handshake, so that they are known before the first request on the connection.
 fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
-    cluster.hear_time(hello.record.id(), hello.clock, hello.wall.millis);
+    cluster.time.hear(hello.record.id(), hello.clock, hello.wall.millis);
     _ = store.stamps.observe(cluster, hello.wall.last_stamp);
 }
 
@@ -290,9 +290,10 @@ fn note_wall_clock(cluster: &mut Cluster, store: &mut Store, hello: &Hello) {
 fn check_witness(control: &mut Control<'_>, answer: &Hello) {
     let cluster = &mut *control.cluster;
     // After a restore, a node outside the ring reports disks that the cluster has given up on purpose.
-    let is_outside =
-        |ring: &Topology| cluster.lineage().has_ancestors() && !ring.members().contains(&answer.record.id());
-    if cluster.is_incarnation_safe() && cluster.topology().is_some_and(is_outside) {
+    let is_outside = |ring: &Topology| {
+        cluster.generations.lineage().has_ancestors() && !ring.members().contains(&answer.record.id())
+    };
+    if cluster.vouches.is_incarnation_safe() && cluster.topology().is_some_and(is_outside) {
         return;
     }
     let Some(said) = answer.witnessed else { return };

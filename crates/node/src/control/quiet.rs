@@ -31,16 +31,16 @@ impl News {
         let (cluster, catalog, store) = (&*control.cluster, &*control.catalog, &mut *control.store);
         let is_settled = store.readiness(cluster).is_ok()
             && cluster.is_epoch_confirmed()
-            && cluster.is_incarnation_safe()
-            && !cluster.is_ring_changing()
+            && cluster.vouches.is_incarnation_safe()
+            && !cluster.ring.is_changing()
             && store.confirmation.is_complete()
             && !store.replica().is_any_recovering()
             && store.replica().hints().is_empty();
         is_settled.then(|| News {
-            wall_clock_offset: cluster.time().wall_clock_offset(),
-            silent: cluster.silent_members(),
+            wall_clock_offset: cluster.time.wall_clock_offset(),
+            silent: cluster.silence.own(),
             fingerprints: [catalog.consumers().fingerprint(), catalog.revocations().fingerprint()],
-            is_full: cluster.is_full(),
+            is_full: cluster.disks.is_full(),
             regions: store.region_report_for(cluster, control.outbox, cluster.me()),
             losses: store.losses(),
             disk: store.report_of_disk(cluster),
@@ -74,7 +74,7 @@ impl ControlPlane {
         }
         // Distant peers stay awake, because they could not answer an alarm in time.
         let limit = control.cluster.settings().heartbeat / 2;
-        let distant: Vec<NodeId> = control.cluster.round_trips().longer_than(limit).collect();
+        let distant: Vec<NodeId> = control.cluster.round_trips.longer_than(limit).collect();
         self.wake(control, distant);
     }
 

@@ -30,7 +30,7 @@ pub(super) fn participants(
     // Near owners do not come first: concurrent writes through different coordinators become siblings.
     let order = |owner| store.late.penalty(cluster, owner);
     let placement = address.partition.placement;
-    if cluster.is_regional(placement) || cluster.is_regional_in_other_ring(placement) {
+    if cluster.ring.is_regional(placement) || cluster.ring.is_regional_in_other_ring(placement) {
         return regional_participants(cluster, store, address, options, stores, true, order);
     }
     let mut who = in_order(cluster, store, address, options.mode, stores, order);
@@ -46,7 +46,7 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
     let (cluster, store) = (cx.cluster, &*cx.store);
     let order = |owner| (reading_order(cluster, store, owner), !cx.outbox.is_last_receiver(owner));
     let partition = address.partition;
-    let mut who = if cluster.is_regional(partition.placement) {
+    let mut who = if cluster.ring.is_regional(partition.placement) {
         regional_participants(cluster, store, address, options, Stores::Nothing, false, order)
     } else {
         let mut who = in_order(cluster, store, address, options.mode, Stores::Nothing, order);
@@ -54,7 +54,7 @@ pub(super) fn readers(cx: &Context<'_>, address: &Address, options: &ResolvedOpt
         who
     };
     if options.reads_both_rings {
-        for owner in cluster.owners_of_other_rings(partition) {
+        for owner in cluster.ring.owners_of_other_rings(partition) {
             debug_assert!(!who.owners.contains(&owner), "no owner counts twice");
             who.owners.push(owner);
             who.reachable.push(can_take_part(
@@ -79,7 +79,7 @@ pub(super) fn all_owners(cluster: &Cluster, store: &Store, address: &Address) ->
 }
 
 pub(super) fn reading_order(cluster: &Cluster, store: &Store, owner: NodeId) -> (Penalty, Distance) {
-    (store.late.penalty(cluster, owner), cluster.distance_to(owner))
+    (store.late.penalty(cluster, owner), cluster.ring.distance_to(owner))
 }
 
 /// Whether an owner can take part in a request now.
@@ -98,7 +98,7 @@ fn can_take_part(
             cluster.is_reachable(owner) && !cluster.topology().is_some_and(|topology| topology.is_lost(owner))
         }
     };
-    cluster.has_disk_space(owner, stores) && can_answer()
+    cluster.disks.has_room(owner, stores) && can_answer()
 }
 
 fn in_order<K: Ord>(
@@ -124,7 +124,7 @@ fn in_order<K: Ord>(
         .iter()
         .copied()
         .filter(|&node| node != cluster.me() && cluster.is_reachable(node) && !others.contains(&node))
-        .filter(|&node| cluster.has_disk_space(node, stores));
+        .filter(|&node| cluster.disks.has_room(node, stores));
     let further = (!others.is_empty()).then(|| FurtherOwners {
         owners: others.to_vec(),
         reachable: others.iter().map(answers).collect(),

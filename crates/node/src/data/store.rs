@@ -132,7 +132,7 @@ impl Store {
         let is_member = cluster
             .topology()
             .is_some_and(|ring| ring.member(cluster.me()).is_some());
-        let has_place = is_member && !cluster.is_lost(cluster.me());
+        let has_place = is_member && !cluster.ring.is_lost(cluster.me());
         let mut store = Store {
             durable: Durable::default(),
             fetches: Fetches::default(),

@@ -119,7 +119,7 @@ impl Node {
             Request::Ring => control
                 .cluster
                 .formed()
-                .map(|formed| Answer::Ring(ring_view(&formed.topology, control.cluster.usual_placement()))),
+                .map(|formed| Answer::Ring(ring_view(&formed.topology, control.cluster.ring.usual_placement()))),
             Request::RingOf(bucket) => {
                 let placement = control.catalog.bucket_config(control.cluster, &bucket).placement;
                 control
@@ -154,7 +154,7 @@ impl Node {
                 .data
                 .check_ready(control.cluster, control.store)
                 .map(|()| Answer::Ready {
-                    warning: control.cluster.disk_warning(),
+                    warning: control.cluster.disks.warning(),
                 }),
             Request::ExplainKey(bucket, key) => return plane.overviews.explain_key(control, requester, &bucket, &key),
             Request::Overview => return plane.overviews.start_overview(control, requester),

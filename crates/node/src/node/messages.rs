@@ -49,7 +49,7 @@ impl Node {
             Message::Consumers(_) | Message::Revocations(_) if cluster.topology().is_none() => return false,
             _ => {}
         }
-        !self.cluster.is_stranger(from) && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
+        !self.cluster.generations.is_stranger(from) && (self.cluster.is_epoch_confirmed() || !exchanges_dots(message))
     }
 
     pub(super) fn on_message(&mut self, from: NodeId, message: Message) {
@@ -179,15 +179,15 @@ impl Node {
                     epoch: gossip.advertised.epoch,
                     is_confirmed: is_epoch_confirmed,
                 };
-                control.cluster.hear_epoch(from, heard);
+                control.cluster.epoch_confirmation.hear(from, heard);
                 // A confirmed node numbers its own loss, so it must know the earlier numbers.
                 control.store.losses_mut().hear(control.cluster, from, losses);
                 confirm_epoch(control.cluster, control.store);
                 if !control.cluster.membership().has_heard_after(from, gossip.clock) {
-                    control.cluster.hear_time(from, gossip.clock, wall_millis);
+                    control.cluster.time.hear(from, gossip.clock, wall_millis);
                 }
-                control.cluster.hear_silent(from, silent);
-                control.cluster.hear_disk_space(from, is_full);
+                control.cluster.silence.hear(from, silent);
+                control.cluster.disks.hear(from, is_full);
                 control
                     .store
                     .region_lags
@@ -202,7 +202,7 @@ impl Node {
                 plane.on_gossip(control, from, *gossip, fingerprints);
             }
             Message::Echo { sent } => self.outbox.send(from, Message::Echoed { sent }),
-            Message::Echoed { sent } => self.cluster.on_echoed(from, sent),
+            Message::Echoed { sent } => self.cluster.round_trips.on_echoed(self.cluster.now(), from, sent),
 
             // The metadata.
             Message::Metadata(metadata) => _ = on_metadata(&mut self.control(), from, metadata),

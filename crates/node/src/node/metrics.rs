@@ -185,7 +185,7 @@ pub(super) fn usage(node: &Node) -> Usage {
             .and_then(|topology| topology.change())
             .map(|change| change.id),
         has_leftovers: node.store.has_leftovers(),
-        knows_time: node.cluster.time().is_known(),
+        knows_time: node.cluster.time.is_known(),
     }
 }
 
@@ -281,8 +281,8 @@ fn gauges(node: &Node) -> Gauges {
         .unwrap_or_default();
     Gauges {
         ready: node.store.check_contact(&node.cluster).is_ok().into(),
-        disk_full: node.cluster.is_full().into(),
-        clock_wrong_seconds: node.cluster.time().correction().unsigned_abs() / 1000,
+        disk_full: node.cluster.disks.is_full().into(),
+        clock_wrong_seconds: node.cluster.time.correction().unsigned_abs() / 1000,
         epoch: node.cluster.epoch(),
         unfinished: node.store.unfinished(&node.cluster),
         requests: usage.requests as u64,
@@ -315,7 +315,7 @@ fn count_under_replicated(cluster: &Cluster, store: &Store) -> u64 {
     let ring = topology.ring();
     let is_well = |node: NodeId| {
         let is_alive = node == cluster.me() || cluster.membership().liveness(node) == Liveness::Alive;
-        is_alive && cluster.has_disk_space(node, Stores::Values)
+        is_alive && cluster.disks.has_room(node, Stores::Values)
     };
     let members = ring.members().iter().map(|member| member.id());
     let unwell: Vec<NodeId> = members.filter(|node| !is_well(*node)).collect();

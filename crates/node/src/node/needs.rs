@@ -226,7 +226,7 @@ impl Node {
     /// The records of a need that are not in memory.
     pub(super) fn fetches_for(&self, need: &Need<'_>) -> Vec<Fetch> {
         let (cluster, replica) = (&self.cluster, self.store.replica());
-        let is_here = |address: &&Address| cluster.holds(address.partition);
+        let is_here = |address: &&Address| cluster.ring.holds(address.partition);
         match &need.reads {
             Reads::Nothing => Vec::new(),
             Reads::Key(address) => {
@@ -254,7 +254,7 @@ impl Node {
                 let addresses = objects.iter().filter_map(|object| address(&object.bucket, &object.key));
                 replica.disk().fetch_keys(addresses, MAX_FETCHED_BYTES)
             }
-            CaughtPart::Streamed { from, until, .. } if self.cluster.holds(*partition) => {
+            CaughtPart::Streamed { from, until, .. } if self.cluster.ring.holds(*partition) => {
                 stream::fetch_piece(replica, *partition, from, until.as_deref())
             }
             _ => Vec::new(),

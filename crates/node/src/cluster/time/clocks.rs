@@ -24,6 +24,8 @@ pub(super) const NOTICED_STEP: u64 = 100;
 /// too, and setting this machine's wall clock changes none of the others.
 #[derive(Debug)]
 pub(crate) struct ClusterTime {
+    /// The time of the current input, with the corrected wall clock.
+    pub(super) now: Now,
     pub(super) peers: BTreeMap<NodeId, i64>,
     /// How far each peer's wall clock is ahead of its own monotonic one. That changes only if the clock is set.
     own_offsets: BTreeMap<NodeId, i64>,
@@ -33,7 +35,7 @@ pub(crate) struct ClusterTime {
     pub(super) doubt: u64,
     pub(super) own: i64,
     /// This machine's uncorrected wall clock at the last input.
-    pub(super) wall_millis: u64,
+    pub(super) own_wall_millis: u64,
     verdict: Verdict,
     /// The clock on which a majority last agreed. `None` if none has since this node started.
     agreed: Option<i64>,
@@ -65,12 +67,13 @@ enum Verdict {
 impl ClusterTime {
     pub(crate) fn starting(now: Now) -> ClusterTime {
         ClusterTime {
+            now,
             peers: BTreeMap::new(),
             own_offsets: BTreeMap::new(),
             was_set: false,
             doubt: 0,
             own: ahead_of_monotonic(now.wall_millis, now.monotonic),
-            wall_millis: now.wall_millis,
+            own_wall_millis: now.wall_millis,
             verdict: Verdict::Unknown { earliest: None },
             agreed: None,
             jumps: Jumps::default(),
@@ -116,7 +119,7 @@ impl ClusterTime {
 
     /// This machine's uncorrected wall clock, to be sent to peers.
     pub(crate) fn own_wall_millis(&self) -> u64 {
-        self.wall_millis
+        self.own_wall_millis
     }
 
     /// How far this machine's wall clock is ahead of the monotonic one. It changes if the wall clock is set.

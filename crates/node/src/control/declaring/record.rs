@@ -123,7 +123,7 @@ fn patched(
         true,
     );
     if present.n == 0 {
-        return Err(cluster.no_owners(present.config.placement));
+        return Err(cluster.ring.no_owners(present.config.placement));
     }
     let has_several = has_several_regions(present.regions.as_ref()) && !present.config.placement.is_strong();
     let spec = patch.applied_to(&present)?;
@@ -182,7 +182,7 @@ fn will_lack_keys(catalog: &Catalog, bucket: &Bucket, next: &BucketConfig) -> bo
 /// `config` is `None` if the bucket is dropped.
 fn changes_placement(cluster: &Cluster, catalog: &Catalog, bucket: &Bucket, config: Option<&BucketConfig>) -> bool {
     let present = catalog.bucket_config(cluster, bucket);
-    let next = config.map_or(cluster.usual_placement(), |config| config.placement);
+    let next = config.map_or(cluster.ring.usual_placement(), |config| config.placement);
     // In a strong bucket, no value may be left behind as a counter either.
     next != present.placement.declared()
         || (next.is_strong() && config.is_some_and(|config| config.conflicts != present.conflicts))

@@ -12,6 +12,7 @@ use super::serving::{Rules, State, Tally, tally};
 use crate::catalog::{Catalog, default_config};
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
+use crate::cluster::time::check_time;
 use crate::control::Control;
 use crate::wording::and;
 
@@ -61,7 +62,7 @@ fn named_buckets(cluster: &Cluster, catalog: &Catalog) -> BTreeMap<Bucket, Bucke
     let layout = cluster.topology().map(|topology| topology.ring().layout());
     let moved = layout.into_iter().flat_map(|layout| {
         let branches = layout.branches();
-        let usual = branches.filter(move |branch| branch.declared() == cluster.usual_placement());
+        let usual = branches.filter(move |branch| branch.declared() == cluster.ring.usual_placement());
         usual.flat_map(move |branch| layout.buckets_in(branch))
     });
     let declared = catalog.buckets().declared().map(|(bucket, _)| bucket);
@@ -73,7 +74,7 @@ fn named_buckets(cluster: &Cluster, catalog: &Catalog) -> BTreeMap<Bucket, Bucke
 pub(super) fn used_placements(cluster: &Cluster, catalog: &Catalog) -> BTreeSet<Placement> {
     let named = named_buckets(cluster, catalog).into_values();
     let placements = named.map(|config| config.placement);
-    placements.chain([cluster.usual_placement()]).gather()
+    placements.chain([cluster.ring.usual_placement()]).gather()
 }
 
 /// The buckets that keep fewer copies than they could, or than the cluster is meant to keep.
@@ -90,14 +91,14 @@ pub(super) struct FewCopies {
 impl FewCopies {
     pub(super) fn of(cluster: &Cluster, catalog: &Catalog) -> FewCopies {
         let mut few = FewCopies::default();
-        if cluster.member_count() < 2 {
+        if cluster.ring.member_count() < 2 {
             return few;
         }
-        few.has_undeclared = cluster.replicas() == 1;
+        few.has_undeclared = cluster.ring.replicas() == 1;
         for (bucket, config) in named_buckets(cluster, catalog) {
-            match cluster.copies_of(config.placement) {
+            match cluster.ring.copies_of(config.placement) {
                 1 => few.single.push(bucket.to_string()),
-                copies if (2..cluster.replicas()).contains(&copies) => few.fewer.push(bucket.to_string()),
+                copies if (2..cluster.ring.replicas()).contains(&copies) => few.fewer.push(bucket.to_string()),
                 _ => {}
             }
         }
@@ -153,7 +154,7 @@ fn kinds(cluster: &Cluster, catalog: &Catalog) -> Vec<Kind> {
     };
     let links = catalog.links();
     let is_standby = (links.for_all().iter()).any(|link| link.role == LinkRole::Standby);
-    let usual = default_config(cluster.usual_placement());
+    let usual = default_config(cluster.ring.usual_placement());
     add(None, &usual, is_standby.then_some(Refusal::Standby));
     let mut buckets = named_buckets(cluster, catalog);
     for link in links.single() {
@@ -187,9 +188,9 @@ pub(super) fn own_copies(control: &Control<'_>) -> CopiesReport {
     let placements = used_placements(cluster, control.catalog).into_iter();
     let partitions = placements.flat_map(|placement| topology.ring().partitions().ids(placement));
     let mut impaired = partitions
-        .filter(|partition| cluster.owns(*partition))
+        .filter(|partition| cluster.ring.owns(*partition))
         .filter_map(|partition| {
-            let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
+            let owners = u8::try_from(cluster.ring.owner_count(partition)).unwrap_or(u8::MAX);
             let up_to = |counted| {
                 let counts = |r: &u8| store.confirmation.counts_in_read(cluster, partition, *r, counted);
                 (1..=owners).take_while(counts).last().unwrap_or(0)
@@ -240,7 +241,7 @@ fn state(control: &Control<'_>, topology: &Topology, reports: &BTreeMap<NodeId, 
         if copies.is_none_or(|copies| copies.is_serving) {
             state.serving.insert(node);
         }
-        if !cluster.has_disk_space(node, Stores::Values) {
+        if !cluster.disks.has_room(node, Stores::Values) {
             state.full.insert(node);
         }
         if report.is_some_and(|report| report.unreached.iter().any(|other| reached.contains_key(other))) {
@@ -268,7 +269,7 @@ fn state(control: &Control<'_>, topology: &Topology, reports: &BTreeMap<NodeId, 
             "Some nodes that {me} reaches cannot be reached from {nodes}, so more requests may fail."
         ));
     }
-    if !state.full.is_empty() && topology.other_ring().is_some() && cluster.has_groups() {
+    if !state.full.is_empty() && topology.other_ring().is_some() && cluster.ring.has_groups() {
         caveats.push(
             "While the ring changes and disks are full, strong buckets may take more writes than shown.".to_owned(),
         );
@@ -295,7 +296,7 @@ pub(super) fn availability(
     }
     let (me, here) = (cluster.name_of(cluster.me()), cluster.region_of(cluster.me()));
     let readiness = control.store.readiness(cluster);
-    let (reads, own_failure) = (readiness.is_ok(), readiness.and_then(|()| cluster.check_time()).err());
+    let (reads, own_failure) = (readiness.is_ok(), readiness.and_then(|()| check_time(cluster)).err());
     if let Some(failure) = &own_failure {
         let which = if reads { "writes" } else { "requests" };
         caveats.insert(
@@ -311,7 +312,7 @@ pub(super) fn availability(
         let is_standby = kind.refusal == Some(Refusal::Standby);
         let fails = |tally: Tally| tally.unreadable > 0 || (tally.unwritable > 0 && !is_standby);
         let mut failing_regions = Vec::new();
-        if !fails(tally) && (cluster.is_regional(placement) || cluster.is_regional_in_other_ring(placement)) {
+        if !fails(tally) && (cluster.ring.is_regional(placement) || cluster.ring.is_regional_in_other_ring(placement)) {
             let failing = regions
                 .iter()
                 .filter(|region| fails(tallies.of(topology, kind.rules, region)));

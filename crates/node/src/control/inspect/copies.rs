@@ -65,7 +65,7 @@ pub(super) fn explanation(
             .collect(),
         has_disk_space: owners
             .iter()
-            .map(|node| cluster.has_disk_space(*node, Stores::Values))
+            .map(|node| cluster.disks.has_room(*node, Stores::Values))
             .collect(),
         group: group.map(|group| groups.view_of(cluster, group)),
     };
@@ -99,7 +99,7 @@ fn owner_copy(cluster: &Cluster, owner: NodeId, finding: Option<&KeyFinding>, jo
 fn is_expired(cluster: &Cluster, version: &VersionOutline) -> bool {
     version
         .expires
-        .is_some_and(|expires| expires <= cluster.wall_millis_of(version.modified))
+        .is_some_and(|expires| expires <= cluster.time.wall_millis_of(version.modified))
 }
 
 fn version_view(cluster: &Cluster, version: &VersionOutline, joined: &Joined<'_>) -> VersionView {

@@ -80,11 +80,11 @@ impl Events {
     /// Call this about once a second.
     pub(super) fn look(&mut self, control: &Control<'_>) {
         let cluster = &*control.cluster;
-        let members = cluster.topology().map(Topology::members).unwrap_or_default();
+        let members = cluster.ring.members();
         let full: BTreeSet<NodeId> = members
             .iter()
             .copied()
-            .filter(|node| !cluster.has_disk_space(*node, Stores::Values))
+            .filter(|node| !cluster.disks.has_room(*node, Stores::Values))
             .gather();
         if let Some(before) = self.full.replace(full.clone()) {
             for node in full.symmetric_difference(&before).filter(|node| members.contains(node)) {

@@ -10,10 +10,11 @@ use annulus_api as api;
 use annulus_causality::Instant;
 use annulus_coordinator::{Answer, Failure, Load, NodeReport};
 use annulus_protocol::Finding;
-use annulus_ring::{NodeId, Topology};
+use annulus_ring::NodeId;
 use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
+use crate::cluster::machines::risks_of_machines;
 use crate::control::Control;
 use crate::control::consumer::consumer_views;
 use crate::control::inspect::About;
@@ -207,12 +208,12 @@ fn overview(
         late: late.iter().map(|node| cluster.name_of(*node)).gather(),
         unreached: unreached_names(cluster),
         machines: (cluster.topology())
-            .map_or_else(Vec::new, |topology| cluster.risks_of_machines(topology.final_ring())),
+            .map_or_else(Vec::new, |topology| risks_of_machines(cluster, topology.final_ring())),
         lacks_voters: !cluster.may_decide(),
-        replicas: cluster.replicas(),
+        replicas: cluster.ring.replicas(),
         nodes_lacking: cluster.topology().map_or(0, |topology| {
-            let first = topology.ring().partitions().id(cluster.usual_placement(), 0);
-            usize::from(cluster.replicas()).saturating_sub(cluster.owner_count(first))
+            let first = topology.ring().partitions().id(cluster.ring.usual_placement(), 0);
+            usize::from(cluster.ring.replicas()).saturating_sub(cluster.ring.owner_count(first))
         }),
         few_copies: super::availability::FewCopies::of(cluster, control.catalog),
         without_quorum: count_without_quorum(cluster),
@@ -238,7 +239,7 @@ fn overview(
 
 /// The members of the ring that this node does not reach.
 fn unreached(cluster: &Cluster) -> BTreeSet<NodeId> {
-    let mut members = cluster.topology().map(Topology::members).unwrap_or_default();
+    let mut members = cluster.ring.members();
     members.retain(|node| !cluster.is_reachable(*node));
     members
 }
@@ -273,7 +274,7 @@ fn disk_warning(control: &Control<'_>) -> Option<String> {
 }
 
 fn clock_warning(cluster: &Cluster) -> Option<String> {
-    let error = Duration::from_millis(cluster.time().correction().unsigned_abs());
+    let error = Duration::from_millis(cluster.time.correction().unsigned_abs());
     (!error.is_zero()).then(|| {
         format!(
             "its clock is wrong by {}, so it uses the time of the other nodes; check its time service",

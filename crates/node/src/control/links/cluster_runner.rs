@@ -149,7 +149,10 @@ impl ClusterRunner {
             self.declarations.advance(tools);
         }
         let cluster = &*tools.control.cluster;
-        let (sent, receiver) = (cluster.clocks(), cluster.formed().map(|formed| formed.id.to_string()));
+        let (sent, receiver) = (
+            cluster.time.clocks(),
+            cluster.formed().map(|formed| formed.id.to_string()),
+        );
         let mut since = self.mark.clone();
         // Any node of the source may have the only key of a bucket.
         if self.task() == Some(LinkTask::Drain) && self.agreed != Some(Agreed::All) {

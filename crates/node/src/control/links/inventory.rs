@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::origins::part_consumer_name;
 use crate::catalog::{Catalog, MAX_PARTS};
+use crate::cluster::token::open_feed_token;
 use crate::control::gossiped::spread;
 use crate::control::list_buckets::{Purpose, list_buckets};
 use crate::control::{Behaviour, Control, ControlPlane};
@@ -85,7 +86,7 @@ pub(crate) fn on_inventory_request(control: &mut Control<'_>, requester: Request
         let after = since.logs.get(peer).copied();
         control.outbox.send(*peer, Message::ListChanged { request: id, after });
     }
-    let is_member = control.cluster.count_members(|member| member == me) > 0;
+    let is_member = control.cluster.ring.count_members(|member| member == me) > 0;
     let own = is_member.then(|| {
         (
             me,
@@ -246,7 +247,7 @@ fn store_consumers(
         let is_new = known.is_none_or(Record::is_removed);
         let token = match confirmed {
             Confirmed::Nothing if is_new => Some(None),
-            Confirmed::Before(token) if control.cluster.open_feed_token(&bucket, &token).is_ok() => Some(Some(token)),
+            Confirmed::Before(token) if open_feed_token(control.cluster, &bucket, &token).is_ok() => Some(Some(token)),
             Confirmed::Left if !is_new => None,
             _ => continue,
         };

@@ -37,7 +37,7 @@ impl Log {
         } else {
             cluster.advertised(node).map(|said| said.replica)
         };
-        cluster.is_lost(node) || present.is_some_and(|id| id != member.id)
+        cluster.ring.is_lost(node) || present.is_some_and(|id| id != member.id)
     }
 
     fn is_live(&self, cluster: &Cluster, member: Member) -> bool {
@@ -89,7 +89,7 @@ pub(super) fn tend(control: &mut Control<'_>) -> bool {
     // Take over from a leader that is leaving the voters, or that does not see that the stage is finished.
     if config.stays(id) && (is_overdue || config.voters.iter().all(|voter| voter.node != leader.0)) {
         log.replica.ask_to_lead(leader.0);
-    } else if cluster.voters().contains(&cluster.me()) && config.members().all(|member| member.id != id) {
+    } else if cluster.ring.voters().contains(&cluster.me()) && config.members().all(|member| member.id != id) {
         log.replica.offer_to(leader.0);
     }
     false
@@ -111,7 +111,7 @@ fn campaign_in_turn(control: &mut Control<'_>) {
         live_voters: live.len() as u32,
         round_trip: live
             .iter()
-            .filter_map(|voter| cluster.round_trips().to(*voter))
+            .filter_map(|voter| cluster.round_trips.to(*voter))
             .max()
             .unwrap_or_default(),
         sync_time: control.store.durable.sync_time(),
@@ -124,7 +124,7 @@ fn campaign_in_turn(control: &mut Control<'_>) {
 fn lead(control: &mut Control<'_>) -> bool {
     let (cluster, log) = (&*control.cluster, &mut *control.log);
     let is_reachable = |node| cluster.is_reachable(NodeId(node));
-    let voters: Vec<u64> = cluster.voters().iter().map(|voter| voter.0).collect();
+    let voters: Vec<u64> = cluster.ring.voters().iter().map(|voter| voter.0).collect();
     let wanted = Wanted {
         epoch: cluster.epoch(),
         // The log moves without waiting for nodes that are down.

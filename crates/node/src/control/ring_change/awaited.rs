@@ -20,7 +20,7 @@ pub(super) fn awaited(cluster: &Cluster, store: &Store) -> BTreeSet<NodeId> {
     } else if topology.gives_back() {
         topology.awaited_to_give_back(&done)
     } else {
-        &others - cluster.absent()
+        &others - cluster.silence.absent()
     }
 }
 

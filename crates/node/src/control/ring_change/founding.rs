@@ -30,7 +30,7 @@ pub(super) fn with_new_groups(cluster: &Cluster, next: Topology, placement: Plac
     };
     let groups: BTreeMap<Group, Founding> = groups.map(founded).gather();
     if groups.values().any(|founding| founding.founders.is_empty()) {
-        return Err(cluster.no_owners(placement));
+        return Err(cluster.ring.no_owners(placement));
     }
     Ok(next.with_groups(groups))
 }

@@ -8,7 +8,7 @@ use annulus_ring::{MachineName, Member, NodeId, NodeName, Ring, Topology};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
-use crate::cluster::machines::machine_of;
+use crate::cluster::machines::{machine_of, risks_of_machines};
 use crate::control::ring_change::plan::invalid;
 use crate::control::views::cluster_view;
 
@@ -50,6 +50,6 @@ pub(super) fn adopt_machines(
 }
 
 pub(super) fn warnings(cluster: &Cluster, next: &Ring) -> impl Iterator<Item = String> {
-    let risks = cluster.risks_of_machines(next).into_iter();
+    let risks = risks_of_machines(cluster, next).into_iter();
     risks.map(|risk| format!("{}; {}", risk.what, risk.advice))
 }

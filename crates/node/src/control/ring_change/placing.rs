@@ -207,12 +207,12 @@ fn needs_of_own_groups(
 pub(crate) fn needs_of_removal(control: &Control<'_>, bucket: &Bucket) -> Result<Needs, Failure> {
     let (cluster, only_this) = (&*control.cluster, BTreeSet::from([bucket.clone()]));
     let layout = cluster.formed()?.topology.final_ring().layout();
-    let branch = layout.placement_of(bucket, cluster.usual_placement());
+    let branch = layout.placement_of(bucket, cluster.ring.usual_placement());
     let needs_split = !is_alone(control.catalog, layout, branch, &only_this);
     if needs_split && usize::from(layout.partitions().splits()) >= NO_SPLIT_TO_DELETE_AFTER {
         return Ok(Needs::Nothing);
     }
-    needs_of_return(control, bucket, cluster.replicas())
+    needs_of_return(control, bucket, cluster.ring.replicas())
 }
 
 /// A bucket that was once split off from the placement with so many copies returns to its branch. That must then have the same shape.

@@ -426,14 +426,17 @@ fn lost_partitions(cluster: &Cluster, catalog: &Catalog, topology: &Topology) ->
 
 /// The buckets of each placement that has copies, as a warning names them.
 fn users_of_placements(cluster: &Cluster, catalog: &Catalog, ring: &Ring) -> BTreeMap<Placement, Vec<String>> {
-    let mut names = BTreeMap::from([(cluster.usual_placement(), vec!["all undeclared buckets".to_owned()])]);
+    let mut names = BTreeMap::from([(
+        cluster.ring.usual_placement(),
+        vec!["all undeclared buckets".to_owned()],
+    )]);
     let layout = ring.layout();
     let moved = layout.branches().flat_map(|branch| layout.buckets_in(branch));
     let moved = moved.map(|bucket| (bucket, catalog.bucket_config(cluster, bucket).placement));
     for (bucket, placement) in catalog.placements(cluster).chain(moved).gather::<BTreeMap<_, _>>() {
         names.entry(placement).or_default().push(format!("bucket {bucket}"));
     }
-    names.retain(|placement, _| cluster.copies_of(*placement) > 0);
+    names.retain(|placement, _| cluster.ring.copies_of(*placement) > 0);
     names
 }
 

@@ -52,7 +52,7 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
     let mut awaited = awaited(cluster, store);
     let leaves_next = |member: &NodeId| cluster.topology().is_some_and(|topology| topology.leaves_next(*member));
     if awaited.iter().any(leaves_next) {
-        awaited.extend(cluster.absent());
+        awaited.extend(cluster.silence.absent());
     }
     let mut waiting_for: Vec<_> = awaited
         .into_iter()
@@ -61,7 +61,13 @@ fn current_view(cluster: &Cluster, store: &Store, topology: &Topology, change: &
     // An empty list would say that the cancellation has ended.
     if change.is_cancelled && waiting_for.is_empty() {
         let why = "a majority of the voters must still agree that the cancellation has ended";
-        waiting_for.extend(cluster.voters().iter().map(|voter| waiting(*voter, why.to_owned())));
+        waiting_for.extend(
+            cluster
+                .ring
+                .voters()
+                .iter()
+                .map(|voter| waiting(*voter, why.to_owned())),
+        );
     }
     api::RingChangeStatus {
         waiting_for,

@@ -12,6 +12,7 @@ use annulus_sorting::{Gather as _, Order as _};
 use bytes::Bytes;
 
 use crate::cluster::Cluster;
+use crate::cluster::regions::served_by;
 use crate::data::feeds::page::ChangesWork;
 use crate::data::feeds::sources::{Sources, other_conflicts};
 
@@ -37,9 +38,10 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         .then(|| complete_until(cluster, work, &answers, started))
         .flatten();
     let is_unanimous = request.values.needs_all_owners()
-        && !cluster.is_ring_changing()
+        && !cluster.ring.is_changing()
         && answers.values().all(|answer| answer.is_complete)
         && cluster
+            .ring
             .owners_of(work.placement)
             .iter()
             .all(|owner| answers.contains_key(owner));
@@ -118,7 +120,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
         is_whole: work.placement.is_strong() && !has_more,
         is_unanimous,
         complete_until_ms,
-        served: cluster.served_by(work.placement, &lags),
+        served: served_by(cluster, work.placement, &lags),
         lines: Rendered::default(),
         server_sent: Rendered::default(),
     })
@@ -139,7 +141,11 @@ fn complete_until(
             .values()
             .try_fold(Duration::ZERO, |most, answer| Some(most.max(answer.lag?)))?
     };
-    Some(cluster.wall_millis_before(cluster.now().saturating_duration_since(started) + lag))
+    Some(
+        cluster
+            .time
+            .wall_millis_before(cluster.now().saturating_duration_since(started) + lag),
+    )
 }
 
 /// The rule by which the client has got all keys with siblings, in this page and before it.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::backup::backup_reply;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
+use crate::cluster::token::open_feed_token;
 use crate::data::store::history::knows_token;
 use crate::data::{Context, DataPath};
 use crate::requester::Requester;
@@ -127,7 +128,7 @@ fn source_facts(
 }
 
 fn compare(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> Barrier {
-    let [Ok(position), Ok(barrier)] = [token, barrier].map(|token| cluster.open_feed_token(bucket, token)) else {
+    let [Ok(position), Ok(barrier)] = [token, barrier].map(|token| open_feed_token(cluster, bucket, token)) else {
         return Barrier::Ahead;
     };
     if position.ring != barrier.ring {
@@ -136,7 +137,9 @@ fn compare(cluster: &Cluster, bucket: &Bucket, token: &str, barrier: &str) -> Ba
         let has_changed = cluster.topology().is_some_and(is_present);
         return if has_changed { Barrier::Outdated } else { Barrier::Ahead };
     }
-    let owners = cluster.owners_of(cluster.placement_of(bucket, position.placement));
+    let owners = cluster
+        .ring
+        .owners_of(cluster.ring.placement_of(bucket, position.placement));
     let mut ends = barrier.sources.iter().filter(|(node, _)| owners.contains(node));
     let is_covered = ends.all(|(node, end)| position.covered.get(node).is_some_and(|place| place >= end));
     if position.snapshot.is_none() && (is_covered || planted(Mutant::DrainedEarly)) {

@@ -72,7 +72,7 @@ pub(super) fn list_for(cluster: &Cluster, store: &Store, pull: &Pull, start: &[u
             replica.list_with_hidden(&pull.bucket, placement, &pull.prefix, start, limit)
         }
         Values::Included | Values::LeftOut => {
-            let now = *cluster.wall_millis_of_any().start();
+            let now = *cluster.time.wall_millis_of_any().start();
             replica.list(&pull.bucket, placement, &pull.prefix, start, limit, now)
         }
     }

@@ -153,7 +153,7 @@ impl Probed {
 
     fn complete_until(&self, cluster: &Cluster, store: &Store, placement: Placement) -> Option<Instant> {
         let topology = cluster.topology()?;
-        let is_regional = cluster.is_regional(placement);
+        let is_regional = cluster.ring.is_regional(placement);
         let region_of = |owner: NodeId| is_regional.then(|| cluster.region_of(owner));
         let (mut until, mut owners) = (cluster.now(), Vec::new());
         for partition in topology.ring().partitions().ids(placement) {

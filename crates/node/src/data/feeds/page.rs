@@ -3,6 +3,7 @@
 //! A page begins at a [`FeedPosition`]. If its sources can go on, they do so exactly where they stopped. Otherwise other nodes continue,
 //! each from the place up to which the client has seen everything that this node had. See ADR 26 for the proof.
 
+use crate::cluster::token::open_feed_token;
 use crate::data::request::Requests;
 use annulus_causality::CausalContext;
 use annulus_coordinator::{Answer, Reply};
@@ -386,7 +387,7 @@ fn open_position(cluster: &Cluster, store: &Store, request: &ChangesRequest) -> 
         return Ok(None);
     };
     let invalid = |detail: String| Failure::InvalidFeedToken { detail };
-    let position = cluster.open_feed_token(&request.bucket, token)?;
+    let position = open_feed_token(cluster, &request.bucket, token)?;
     if request.values.are_joined() && store.is_position_ahead_of_log(cluster, &position) {
         return Err(Failure::FeedRestored);
     }

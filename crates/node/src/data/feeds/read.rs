@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::catalog::Catalog;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
+use crate::cluster::token::seal;
 use crate::data::Context;
 use crate::data::feeds::keys::{MAX_DIGESTED_BYTES, list_for, read_keys};
 use crate::data::store::Store;
@@ -50,6 +51,7 @@ pub(super) fn read_changes(cx: &mut Context<'_>, pull: &Pull) -> Result<Pulled, 
     let is_mine = |partition| serves_pull(cluster, pull, partition);
     if cx.store.replica.is_any_recovering()
         && !cluster
+            .ring
             .partitions_where(|partition| cx.store.replica.is_recovering(partition) && is_mine(partition))
             .is_empty()
     {
@@ -312,7 +314,7 @@ fn token_of(cluster: &Cluster, address: &Address, object: &Object) -> String {
     if address.partition.placement.is_strong() {
         String::new()
     } else {
-        cluster.seal(address, object.context(), object.dots())
+        seal(cluster, address, object.context(), object.dots())
     }
 }
 

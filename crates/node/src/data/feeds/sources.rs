@@ -88,7 +88,7 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         if request.values.needs_all_owners() {
             let all: BTreeSet<NodeId> = nodes.into_keys().gather();
             // Keys can be read from those that are there. The end of a log cannot.
-            let is_enough = from != PullFrom::End || cluster.owners_of(work.placement).is_subset(&all);
+            let is_enough = from != PullFrom::End || cluster.ring.owners_of(work.placement).is_subset(&all);
             sources = sources.filter(|_| is_enough).map(|_| all);
         }
         let sources = sources.ok_or_else(|| no_source(cluster, topology, work))?;
@@ -164,9 +164,9 @@ fn cover_of(
 
 /// Why no nodes can serve a page.
 fn no_source(cluster: &Cluster, topology: &Topology, work: &ChangesWork) -> Failure {
-    if cluster.is_regional(work.placement) && cluster.owners_of(work.placement).is_empty() {
+    if cluster.ring.is_regional(work.placement) && cluster.ring.owners_of(work.placement).is_empty() {
         // A snapshot would fail too.
-        return cluster.no_owners(work.placement);
+        return cluster.ring.no_owners(work.placement);
     }
     let known: BTreeSet<NodeId> = match &work.position {
         Some(position) => position.covered.keys().chain(position.sources.keys()).copied().gather(),

@@ -7,7 +7,7 @@ use annulus_sorting::Order as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
-use crate::cluster::regions::majority;
+use crate::cluster::regions::{counted_owners, majority};
 use crate::data::participants::{RequestNodes, can_take_part};
 use crate::data::request::options::ResolvedOptions;
 use crate::data::store::Store;
@@ -16,8 +16,8 @@ use crate::data::store::Store;
 pub(crate) fn required_near(cluster: &Cluster, owner: NodeId, partition: PartitionId, options: &ResolvedOptions) -> u8 {
     match options.reads {
         // It is asked only for what it may have shown to the session, and it has that without catching up.
-        _ if options.reads_both_rings && cluster.owners_of_other_rings(partition).contains(&owner) => 0,
-        Counted::EachRegion => majority(cluster.counted_owners(partition, owner, Counted::Region).into()),
+        _ if options.reads_both_rings && cluster.ring.owners_of_other_rings(partition).contains(&owner) => 0,
+        Counted::EachRegion => majority(counted_owners(cluster, partition, owner, Counted::Region).into()),
         Counted::All | Counted::Region => options.r,
     }
 }
@@ -125,7 +125,7 @@ pub(super) fn regional_participants<K: Ord>(
             && cluster.is_reachable(*node)
             && cluster.region_of(*node) == here
             && !others.contains(node)
-            && cluster.has_disk_space(*node, stores)
+            && cluster.disks.has_room(*node, stores)
     });
     let mut who = RequestNodes {
         me: cluster.me(),
@@ -152,7 +152,7 @@ pub(crate) fn regional_coordinators(
     let Some(topology) = cluster.topology() else {
         return Vec::new();
     };
-    let home = cluster.regions_of(partition.placement).and_then(Regions::home);
+    let home = cluster.ring.regions_of(partition.placement).and_then(Regions::home);
     let owners = topology.preference_list(partition).owners.iter().copied();
     let mut all: Vec<NodeId> = owners.filter(|owner| who.is_live(*owner)).collect();
     let serves = |owner: NodeId| who.owners.contains(&owner);

@@ -525,7 +525,7 @@ impl CatchUp {
         }
         let clock = store.replica.clock(partition);
         let mut lacking = CausalContext::new();
-        for owner in cluster.other_holders(partition) {
+        for owner in cluster.ring.other_holders(partition) {
             match store.heard.get(owner, partition) {
                 Some(theirs) if theirs == clock => {}
                 Some(theirs) => lacking.union(&clock.difference(theirs)),

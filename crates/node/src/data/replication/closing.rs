@@ -143,7 +143,7 @@ impl Closing {
             return;
         }
         // New owners may not have all dots yet, and old ones leave.
-        if cluster.is_ring_changing() {
+        if cluster.ring.is_changing() {
             return self.stop();
         }
         let Some(asked) = nodes_to_ask(cluster) else {
@@ -204,7 +204,7 @@ impl Closing {
                 }
             }
             ClosingStep::Count { epoch } => {
-                let same_ring = cluster.epoch() == epoch && !cluster.is_ring_changing();
+                let same_ring = cluster.epoch() == epoch && !cluster.ring.is_changing();
                 let is_frozen = cx.store.frozen.covers(from, below);
                 // Until this node has caught up, it may lack some of the dots. So it does not answer, and is asked again.
                 let has_caught_up = cluster.is_epoch_confirmed() && cx.store.confirmation.is_complete();
@@ -213,7 +213,7 @@ impl Closing {
                 if same_ring
                     && is_frozen
                     && is_complete
-                    && cluster.is_incarnation_safe()
+                    && cluster.vouches.is_incarnation_safe()
                     && cx.store.losses_mut().try_allow_closing(cluster, cx.catalog)
                 {
                     // A shelved clock may have a write that the owners have lost, and this node may not know that yet.

@@ -81,7 +81,7 @@ impl Expiry {
     /// Returns whether the pass is over.
     fn expiry_round(&mut self, cx: &mut Context<'_>) -> bool {
         let cluster = cx.cluster;
-        let until = cluster.wall_millis_of_any().end().saturating_sub(margin(cluster));
+        let until = cluster.time.wall_millis_of_any().end().saturating_sub(margin(cluster));
         let found = match expiry::eventual_keys(&cx.store.replica, self.last.as_ref(), until, MAX_LOOKS) {
             Ok(found) => found,
             Err(error) => {
@@ -134,9 +134,9 @@ fn is_first(who: &RequestNodes) -> bool {
 /// The earliest wall clock of the live owners. `None` if one of their clocks is unknown, or only one of several owners is
 /// alive.
 fn earliest_clock(cluster: &Cluster, who: &RequestNodes) -> Option<u64> {
-    let now = cluster.clocks();
+    let now = cluster.time.clocks();
     let others = who.live_owners().filter(|owner| *owner != who.me);
-    let clocks = others.map(|owner| cluster.time().of_peer(now.monotonic, owner));
+    let clocks = others.map(|owner| cluster.time.of_peer(now.monotonic, owner));
     let clocks = clocks.collect::<Option<Vec<u64>>>()?;
     let is_enough = !clocks.is_empty() || who.n() == 1;
     is_enough.then(|| clocks.into_iter().fold(now.wall_millis, u64::min))
@@ -159,7 +159,7 @@ fn delete_expired(cx: &mut Context<'_>, expiring: &Expiring, ago: u64, who: &Req
         }
     };
     let bytes = known.value_bytes();
-    let at = cluster.wall_millis_for(&known).saturating_sub(ago);
+    let at = cluster.time.wall_millis_for(&known).saturating_sub(ago);
     let is_foreign = known.versions().iter().any(|(_, version)| version.birth().is_some());
     let at = match cx.catalog.links().time_of_sources(&address.bucket) {
         Some(theirs) if is_foreign => at.min(theirs.saturating_sub(margin(cluster))),

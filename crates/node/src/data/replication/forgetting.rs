@@ -103,7 +103,7 @@ impl Forgetting {
         if self.next_deadline(cx.store, cx.catalog).is_none_or(|at| at > now) {
             return;
         }
-        if cx.store.check_may_delete(cluster).is_err() || !cluster.time().is_known() {
+        if cx.store.check_may_delete(cluster).is_err() || !cluster.time.is_known() {
             self.next_round = now + Duration::from_secs(1);
             return;
         }

@@ -154,7 +154,7 @@ impl Handoff {
             let (sequence, partition) = (hint.sequence, hint.address.partition);
             debug_assert!(sequence > last, "hints are offered in order");
             last = sequence;
-            if !cx.cluster.takes_hints(owner, partition) {
+            if !cx.cluster.ring.takes_hints(owner, partition) {
                 reassign_hint(cx, owner, sequence, partition);
                 continue;
             }
@@ -177,7 +177,7 @@ impl Handoff {
 
     /// Only the first answer to an offer counts. Otherwise each duplicated message would begin one more series of offers.
     pub(crate) fn on_hints_wanted(&mut self, cx: &mut Context<'_>, owner: NodeId, sequences: &[u64]) {
-        let now = cx.cluster.clocks();
+        let now = cx.cluster.time.clocks();
         let delivery = self.deliveries.get_mut(&owner);
         if !delivery.is_some_and(|delivery| std::mem::take(&mut delivery.is_offered)) {
             return;
@@ -256,7 +256,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
         for hint in hints {
             let (sequence, partition) = (hint.sequence, hint.address.partition);
             last = sequence;
-            if !cluster.takes_hints(me, partition) {
+            if !cluster.ring.takes_hints(me, partition) {
                 taken += usize::from(reassign_hint(cx, me, sequence, partition).is_some());
             } else if cx.apply(&hint.address, hint.object, &hint.dots).is_ok() {
                 cx.store.replica.hints_mut().forget(me, sequence);
@@ -279,7 +279,7 @@ fn reassign_moved(cx: &mut Context<'_>, owner: NodeId, mut last: u64, mut has_fa
     for Hint { sequence, address, .. } in hints {
         last = sequence;
         let partition = address.partition;
-        if !cx.cluster.takes_hints(owner, partition) {
+        if !cx.cluster.ring.takes_hints(owner, partition) {
             has_failed |= reassign_hint(cx, owner, sequence, partition).is_none();
         }
     }
@@ -372,7 +372,7 @@ pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<Hint
     let mut sequences = Vec::new();
     for offer in offers.into_iter().take(MAX_OFFERS) {
         let address = cx.store.address_of(cluster, &offer.at);
-        let Some(address) = address.filter(|address| cluster.takes_hints(cluster.me(), address.partition)) else {
+        let Some(address) = address.filter(|address| cluster.ring.takes_hints(cluster.me(), address.partition)) else {
             continue;
         };
         let brings = Brings {
@@ -400,7 +400,7 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
     };
     let stores = Stores::in_delta(&delta.object);
     if cx.store.check_disk_space(cluster, stores).is_err()
-        || !cluster.takes_hints(cluster.me(), address.partition)
+        || !cluster.ring.takes_hints(cluster.me(), address.partition)
         || cluster.may_be_lost(from)
     {
         return;

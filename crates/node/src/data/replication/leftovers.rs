@@ -61,17 +61,17 @@ impl Leftovers {
     pub(crate) fn on_new_ring(&mut self, cluster: &Cluster, store: &mut Store) {
         self.next_key = (!store.is_given_up).then(Bytes::new);
         store.has_leftovers = self.next_key.is_some();
-        let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.held()));
+        let held_before = std::mem::replace(&mut self.held, BTreeSet::from_iter(cluster.ring.held()));
         // After a loss, the owners may have given up a write that only this node has. Its clock would delete the value before that write.
         let may_shelve = self.ring == SeenRing::Changing(store.losses());
         self.ring = match self.ring {
-            _ if !cluster.is_ring_changing() => SeenRing::Settled,
+            _ if !cluster.ring.is_changing() => SeenRing::Settled,
             SeenRing::Settled => SeenRing::Changing(store.losses()),
             same => same,
         };
         if store.has_leftovers {
             let partitions = store.replica.clocks().partitions();
-            let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.holds(*partition)).collect();
+            let unwanted: Vec<PartitionId> = partitions.filter(|partition| !cluster.ring.holds(*partition)).collect();
             for partition in unwanted {
                 if may_shelve && held_before.contains(&partition) && !store.replica.is_recovering(partition) {
                     store.replica.shelve(partition);

@@ -181,7 +181,11 @@ fn step(cx: &mut Context<'_>, readahead: &mut Readahead, at: Option<(PartitionId
     cx.outbox.counters.scrubbed_bytes += scrubbed.bytes as u64;
     let mut is_mended = rewrite_endangered(cx);
     // A node may still have data of partitions that now belong to others. These cannot recover.
-    for partition in scrubbed.damaged.iter().filter(|partition| cluster.holds(**partition)) {
+    for partition in scrubbed
+        .damaged
+        .iter()
+        .filter(|partition| cluster.ring.holds(**partition))
+    {
         let error = "the stored data does not match its fingerprints";
         cx.on_damaged_record(*partition, &error);
         is_mended &= cx.store.replica.is_recovering(*partition);

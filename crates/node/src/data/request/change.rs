@@ -19,6 +19,8 @@ use annulus_ring::Address;
 use crate::catalog::origins::origin;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
+use crate::cluster::time::check_time;
+use crate::cluster::token::seal_operation;
 use crate::data::Context;
 use crate::data::request::Requests;
 use crate::data::request::key::has_what_was_forgotten;
@@ -83,7 +85,7 @@ impl Requests {
     fn try_change(&mut self, cx: &mut Context<'_>, requester: Requester, change: NewChange) -> Result<(), Failure> {
         let cluster = cx.cluster;
         cx.store.check_disk_space(cluster, Stores::Values)?;
-        cluster.check_time()?;
+        check_time(cluster)?;
         let plan = plan_write(cx, &change.address, &change.options, Stores::Values)?;
         let known = known_of_key(cx, &change.address, &plan)?;
         let (address, options) = (change.address.clone(), change.options);
@@ -137,7 +139,7 @@ impl Requests {
             }
         }
         let increments = matches!(change.change, Change::Increment(_));
-        let postponed = increments.then(|| known.postponed(|stamp| cluster.jump_since(stamp)));
+        let postponed = increments.then(|| known.postponed(|stamp| cluster.time.jump_since(stamp)));
         // After a jump of the clock, the window has a later end. No total can move there, so the increment goes to a separate one.
         let continues_totals = match postponed.flatten() {
             Some(postponed) => {
@@ -177,7 +179,7 @@ impl Requests {
         }
         let mut seen = object.context().clone();
         seen.union(&change.context.unwrap_or_default());
-        let token = cluster.seal_operation(&address, &seen, &known, &object);
+        let token = seal_operation(cluster, &address, &seen, &known, &object);
         let mut delta = cx.store.delta(cluster, &address, dots, object);
         let (mut count, mut abridged) = (None, None);
         if sends_all {

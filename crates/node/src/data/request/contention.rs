@@ -13,6 +13,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Promise;
 use annulus_ring::NodeId;
 
+use crate::cluster::token::seal;
 use crate::data::request::options::ResolvedOptions;
 use crate::data::request::testimony::{Hearing, is_revived_in, own_version};
 use crate::data::request::write::{NewWrite, PreparedWrite, WriteWork};
@@ -101,7 +102,7 @@ impl Requests {
         };
         let touched = all.versions().iter().filter_map(|(_, version)| version.touched());
         let contended = Err(Failure::Contended {
-            token: cx.cluster.seal(&write.address, &context, all.dots().chain(touched)),
+            token: seal(cx.cluster, &write.address, &context, all.dots().chain(touched)),
             latest: latest.unwrap_or_default(),
         });
         let second = |value, context: CausalContext, options| NewWrite {

@@ -13,6 +13,7 @@ use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
 use annulus_ring::{Layout, NodeId, PartitionId};
 
 use crate::cluster::Cluster;
+use crate::cluster::regions::longest_round_trip;
 use crate::data::request::attempts::{Attempts, is_refusal, wrote_nothing};
 use crate::data::request::forwarded::ForwardedWrite;
 use crate::data::request::options::Expiry;
@@ -226,7 +227,7 @@ impl Requests {
     /// may be lost. If that is impossible too, the request fails as soon as no answer can come any more.
     fn forward_to_next(&mut self, cx: &mut Context<'_>, mut task: Box<Task<ForwardWork>>) {
         let cluster = cx.cluster;
-        let now = cluster.clocks();
+        let now = cluster.time.clocks();
         let work = &mut task.work;
         let (id, deadline) = (task.id, task.deadline);
         work.failover_at = deadline;
@@ -259,9 +260,7 @@ impl Requests {
             deadline
         } else {
             // The coordinator may ask owners in other regions, first what there is and then to store the write.
-            let distance = cluster
-                .longest_round_trip(next, work.partition, work.counted)
-                .min(FARTHEST);
+            let distance = longest_round_trip(cluster, next, work.partition, work.counted).min(FARTHEST);
             deadline.min(now.monotonic + self.latency.failover_after(next) + 3 * distance)
         };
         let start_by = if may_only_ask_again {

@@ -12,8 +12,11 @@ use annulus_ring::{Address, Bucket, NodeId, PartitionId};
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::cluster::disk_space::Stores;
+use crate::cluster::disk_space::{Stores, full_disks_of};
 use crate::cluster::members::NO_DEADLINE;
+use crate::cluster::regions::{counted_owners, serving};
+use crate::cluster::time::check_time;
+use crate::cluster::token::open_token;
 use crate::data::Context;
 use crate::data::participants::regional::{check_each_region, owners_elsewhere, regional_coordinators};
 use crate::data::participants::{RequestNodes, participants, readers, reading_order, shuffled};
@@ -73,7 +76,7 @@ impl Requests {
             request.options.r.get_or_insert(Level::One);
         }
         if request.operation.writes() {
-            cluster.check_time()?;
+            check_time(cluster)?;
             check_may_write(cx.catalog, &request)?;
         }
         if let Operation::Write { token, condition, .. } = &request.operation
@@ -96,10 +99,10 @@ impl Requests {
         check_operation(&request, options.policy)?;
         let stores = Stores::by(&request.operation);
         let is_read = request.operation == Operation::Get;
-        let is_regional = cluster.is_regional(address.partition.placement);
+        let is_regional = cluster.ring.is_regional(address.partition.placement);
         if is_read
             && !is_regional
-            && cluster.owns(address.partition)
+            && cluster.ring.owns(address.partition)
             && !cx.store.replica.is_recovering(address.partition)
         {
             // This saves finding the other owners twice.
@@ -131,7 +134,7 @@ impl Requests {
         if let Operation::Write { token: Some(token), .. } | Operation::Change { token: Some(token), .. } =
             &request.operation
         {
-            cluster.open_token(&address, token)?;
+            open_token(cluster, &address, token)?;
         }
         let required = if is_read { options.r } else { options.w };
         let counted = answers_needed_from(cluster, &request, options, address.partition);
@@ -182,11 +185,11 @@ impl Requests {
         let mut options = resolve_options(cluster, &config, &request.options, address.partition, client)?;
         let me = cluster.me();
         let is_elsewhere =
-            || cluster.region_of(options.near) != cluster.region_of(me) && cluster.owns(address.partition);
+            || cluster.region_of(options.near) != cluster.region_of(me) && cluster.ring.owns(address.partition);
         if request.operation == Operation::Get && options.may_read_elsewhere() && is_elsewhere() {
             // The forwarding node has found that the nearer region cannot answer.
             let regional = Regional::of(cluster, config.placement);
-            let owners = |counted| cluster.counted_owners(address.partition, me, counted);
+            let owners = |counted| counted_owners(cluster, address.partition, me, counted);
             options = ResolvedOptions::new(&config, &request.options, regional, me, owners, options.deadline)?;
         }
         if deadline != NO_DEADLINE {
@@ -239,7 +242,7 @@ impl Requests {
             _ => cx.store.may_coordinate(cluster, address.partition, options.mode),
         };
         // A new owner that still copies the partition is not asked for it yet. Until then, it can stand in for others like any node.
-        if cluster.owns(address.partition) && !serves {
+        if cluster.ring.owns(address.partition) && !serves {
             let partition = address.partition;
             let reason = if cx.store.replica.is_recovering(partition) {
                 format!("partition {partition} is recovering on this node; its other owners serve it meanwhile")
@@ -266,7 +269,7 @@ impl Requests {
                 self.start_read(cx, requester, read);
             }
             Operation::Change { change, token } => {
-                let context = token.map(|token| cluster.open_token(&address, &token)).transpose()?;
+                let context = token.map(|token| open_token(cluster, &address, &token)).transpose()?;
                 let change = NewChange {
                     address,
                     change,
@@ -292,7 +295,7 @@ impl Requests {
                 token,
                 condition,
             } => {
-                let context = token.map(|token| cluster.open_token(&address, &token)).transpose()?;
+                let context = token.map(|token| open_token(cluster, &address, &token)).transpose()?;
                 let is_blind = context.is_none() && condition.is_none() && !options.policy.is_typed();
                 let write = NewWrite {
                     promise: (is_blind && options.has_majority_in_scope(cluster, address.partition))
@@ -359,12 +362,12 @@ fn write_coordinators(
 ) -> Result<Vec<NodeId>, Failure> {
     if stores == Stores::Values
         && who.live_owners().next().is_none()
-        && let Some(failure) = cluster.full_disks_of(&who.owners)
+        && let Some(failure) = full_disks_of(cluster, &who.owners)
     {
         // Fallbacks would take the write, but reads ask the owners, which answer without it.
         return Err(failure);
     }
-    if cluster.is_regional(address.partition.placement) {
+    if cluster.ring.is_regional(address.partition.placement) {
         return Ok(regional_coordinators(cluster, store, address.partition, who, mode));
     }
     let preference = cluster.formed()?.topology.preference_list(address.partition);
@@ -424,7 +427,7 @@ fn options_of_first_read(
     // what those writes had replaced. Otherwise that could appear again.
     let clock = store.replica.clock(write.address.partition);
     let lacks_seen =
-        cluster.holds(write.address.partition) && write.seen.as_ref().is_some_and(|seen| !seen.is_subset(clock));
+        cluster.ring.holds(write.address.partition) && write.seen.as_ref().is_some_and(|seen| !seen.is_subset(clock));
     let deadline = now + left / 4;
     let lacks_forgotten = !has_what_was_forgotten(cluster, store, write.address.partition, &options);
     (lacks_seen || lacks_forgotten).then_some(ResolvedOptions {
@@ -444,7 +447,7 @@ pub(super) fn has_what_was_forgotten(
     let confirmation = &store.confirmation;
     match options.least {
         0 => true,
-        1 => cluster.owns(partition) && confirmation.has_caught_up_with(cluster, partition, 1, Counted::All),
+        1 => cluster.ring.owns(partition) && confirmation.has_caught_up_with(cluster, partition, 1, Counted::All),
         _ => false,
     }
 }
@@ -462,14 +465,12 @@ pub(super) fn resolve_options(
     let placement = config.placement;
     let regional = Regional::of(cluster, placement);
     if !regional.ring {
-        let owners = u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX);
+        let owners = u8::try_from(cluster.ring.owner_count(partition)).unwrap_or(u8::MAX);
         return ResolvedOptions::new(config, options, regional, client, |_| owners, deadline);
     }
     let mode = options.mode.unwrap_or(config.mode);
-    let near = cluster
-        .serving(partition, client, mode)
-        .ok_or_else(|| cluster.no_owners(placement))?;
-    let owners = |counted| cluster.counted_owners(partition, near, counted);
+    let near = serving(cluster, partition, client, mode).ok_or_else(|| cluster.ring.no_owners(placement))?;
+    let owners = |counted| counted_owners(cluster, partition, near, counted);
     ResolvedOptions::new(config, options, regional, near, owners, deadline)
 }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::cluster::Cluster;
 use crate::cluster::distance::Distance;
-use crate::cluster::regions::majority;
+use crate::cluster::regions::{majority, served_by};
 use crate::data::participants::all_owners;
 use crate::data::request::key::{check_levels, resolve_options};
 use crate::data::request::options::ResolvedOptions;
@@ -285,7 +285,7 @@ pub(crate) fn on_peer_list(cx: &mut Context<'_>, from: NodeId, page: &PeerList) 
     } else if placement.number() != page.placement.number() || cx.catalog.seal_of(&page.bucket) != page.seal {
         cx.catalog.send_metadata(cx.outbox, from);
         Err(Refusal::Expired)
-    } else if cx.cluster.check_epoch(page.epoch).is_err() {
+    } else if cx.cluster.ring.check_epoch(page.epoch).is_err() {
         Err(Refusal::OldEpoch)
     } else if !may_list(cx.cluster, cx.store, placement, mode)
         || cx.store.unread_by_part(cx.cluster, cx.catalog, &page.bucket)
@@ -311,15 +311,16 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
     let is_confirmed = |partition: PartitionId| {
         let is_near_enough = || confirmation.has_caught_up_with(cluster, partition, u8::MAX, Counted::Region);
         confirmation.has_all_acknowledged(cluster, partition)
-            || cluster.is_regional(partition.placement) && is_near_enough()
+            || cluster.ring.is_regional(partition.placement) && is_near_enough()
     };
     let is_complete =
         |partition| !store.replica.is_recovering(partition) && (mode == Mode::Sloppy || is_confirmed(partition));
     // Usually nothing is recovering. While the ring changes, this node may be copying partitions that others answer for.
     (!store.replica.is_any_recovering() && confirmation.is_complete())
         || cluster
+            .ring
             .partitions_where(|partition| {
-                partition.placement == placement && cluster.owns(partition) && !is_complete(partition)
+                partition.placement == placement && cluster.ring.owns(partition) && !is_complete(partition)
             })
             .is_empty()
 }
@@ -327,7 +328,7 @@ pub(crate) fn may_list(cluster: &Cluster, store: &Store, placement: Placement, m
 /// Whether this node has all keys of a partition. Others are left out of its listings: it is copying the partition, or has
 /// handed it over and not deleted it yet.
 fn lists(cluster: &Cluster, store: &Store, partition: PartitionId) -> bool {
-    cluster.holds(partition) && !store.replica.is_recovering(partition)
+    cluster.ring.holds(partition) && !store.replica.is_recovering(partition)
 }
 
 fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
@@ -349,7 +350,7 @@ fn local_part(cx: &mut Context<'_>, asked: &PeerList) -> Result<Part, String> {
     };
     match listed {
         Ok(mut page) => {
-            if (cx.store.has_leftovers || cluster.is_ring_changing()) && cx.store.replica.hints().is_empty() {
+            if (cx.store.has_leftovers || cluster.ring.is_changing()) && cx.store.replica.hints().is_empty() {
                 let partition_of = |key: &Key| cluster.address(bucket, key, placement).map(|address| address.partition);
                 page.keys
                     .retain(|key| partition_of(key).is_ok_and(|partition| lists(cluster, cx.store, partition)));
@@ -374,7 +375,7 @@ fn live_keys(
 ) -> Result<annulus_storage::Page, EngineError> {
     let (cluster, replica, bucket) = (cx.cluster, &cx.store.replica, &asked.bucket);
     let live_at = |time| replica.list(bucket, placement, &asked.prefix, &asked.start, limit, time);
-    let (earliest, latest) = cluster.wall_millis_of_any().into_inner();
+    let (earliest, latest) = cluster.time.wall_millis_of_any().into_inner();
     let mut page = live_at(earliest)?;
     if earliest < latest {
         let certain = live_at(latest)?.keys;
@@ -399,10 +400,10 @@ fn coverage(
 ) -> Result<BTreeSet<NodeId>, Failure> {
     let r = if planted(Mutant::ListingAsksOne) { 1 } else { options.r };
     let mode = options.mode;
-    if options.reads == Counted::All || !cluster.is_regional(placement) {
+    if options.reads == Counted::All || !cluster.ring.is_regional(placement) {
         return cover(cluster, store, placement, r, mode, refused, |_| true);
     }
-    let regions = cluster.regions_of(placement).into_iter();
+    let regions = cluster.ring.regions_of(placement).into_iter();
     let mut regions: Vec<(&str, u8)> = regions.flat_map(Regions::iter).collect();
     let near = cluster.region_of(options.near);
     regions.order_by_key(|(region, _)| (*region != near, cluster.round_trip_to(region)));
@@ -418,7 +419,10 @@ fn coverage(
         return Ok(covers.into_iter().flatten().gather());
     }
     let first = cover_in(
-        regions.first().copied().ok_or_else(|| cluster.no_owners(placement))?,
+        regions
+            .first()
+            .copied()
+            .ok_or_else(|| cluster.ring.no_owners(placement))?,
         Mode::Strict,
     );
     if first.is_ok() || mode == Mode::Strict {
@@ -540,7 +544,7 @@ fn page(cx: &Context<'_>, work: &mut ListWork) -> Page {
         .map(|(key, _)| key.bytes().clone())
         .or_else(|| work.cut.take());
     let placement = cx.catalog.bucket_config(cx.cluster, &work.request.bucket).placement;
-    let served = cx.cluster.served_by(placement, &work.answered).map(|served| Served {
+    let served = served_by(cx.cluster, placement, &work.answered).map(|served| Served {
         behind: served.behind.filter(|_| !work.asks_all_regions),
         ..served
     });
@@ -571,7 +575,8 @@ pub(crate) fn set_cover(
     let mut next = covers.contains_key(&first).then_some(first);
     while needs.iter().any(|&need| need > 0) {
         let gain = |partitions: &Vec<u32>| partitions.iter().filter(|&&index| needs[index as usize] > 0).count();
-        let worth = |node: NodeId, gain: usize| (gain > 0 && cluster.distance_to(node) < Distance::OtherRegion, gain);
+        let worth =
+            |node: NodeId, gain: usize| (gain > 0 && cluster.ring.distance_to(node) < Distance::OtherRegion, gain);
         let best = next.take().or_else(|| {
             covers
                 .iter()

@@ -63,7 +63,7 @@ impl Requests {
             // A standby takes no writes, so a majority knows all of its own increments.
             if brings_copy && !merge.caution.trusts_imports && !merge.caution.is_standby {
                 // The original may be only in a region that is away.
-                options.r = u8::try_from(cluster.owner_count(address.partition)).unwrap_or(u8::MAX);
+                options.r = u8::try_from(cluster.ring.owner_count(address.partition)).unwrap_or(u8::MAX);
                 options.reads = Counted::All;
             }
             let read = NewRead {

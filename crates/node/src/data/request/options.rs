@@ -8,6 +8,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{NodeId, PartitionId, Placement};
 
 use crate::cluster::Cluster;
+use crate::cluster::regions::{counted_owners, serving};
 
 /// When a new value expires.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +31,8 @@ pub(crate) struct Regional {
 impl Regional {
     pub(crate) fn of(cluster: &Cluster, placement: Placement) -> Regional {
         Regional {
-            ring: cluster.is_regional(placement),
-            other_ring: cluster.is_regional_in_other_ring(placement),
+            ring: cluster.ring.is_regional(placement),
+            other_ring: cluster.ring.is_regional_in_other_ring(placement),
             epoch: cluster.epoch(),
         }
     }
@@ -119,7 +120,7 @@ impl ResolvedOptions {
     /// Whether the owners that acknowledge a write are a majority of those that its level counts.
     pub(super) fn has_majority_in_scope(&self, cluster: &Cluster, partition: PartitionId) -> bool {
         let is_majority = match self.w_level {
-            Level::One | Level::Count(_) => 2 * usize::from(self.w) > cluster.owner_count(partition),
+            Level::One | Level::Count(_) => 2 * usize::from(self.w) > cluster.ring.owner_count(partition),
             Level::Quorum | Level::All | Level::LocalQuorum | Level::EachQuorum => true,
         };
         is_majority && self.mode == Mode::Strict
@@ -128,7 +129,8 @@ impl ResolvedOptions {
     /// Whether any two writes with these options share an owner, wherever their clients are.
     pub(super) fn has_majority(&self, cluster: &Cluster, partition: PartitionId) -> bool {
         let is_only_region = || {
-            usize::from(cluster.counted_owners(partition, self.near, Counted::Region)) == cluster.owner_count(partition)
+            usize::from(counted_owners(cluster, partition, self.near, Counted::Region))
+                == cluster.ring.owner_count(partition)
         };
         self.has_majority_in_scope(cluster, partition) && (self.w_level != Level::LocalQuorum || is_only_region())
     }
@@ -147,13 +149,13 @@ impl ResolvedOptions {
         let (w_level, other_w_level) = regional.levels(self.named_w);
         let (near, owners) = match regional
             .ring
-            .then(|| cluster.serving(partition, self.near, self.mode))
+            .then(|| serving(cluster, partition, self.near, self.mode))
             .flatten()
         {
-            Some(near) => (near, cluster.counted_owners(partition, near, w_level.counted())),
+            Some(near) => (near, counted_owners(cluster, partition, near, w_level.counted())),
             None => (
                 self.near,
-                u8::try_from(cluster.owner_count(partition)).unwrap_or(u8::MAX),
+                u8::try_from(cluster.ring.owner_count(partition)).unwrap_or(u8::MAX),
             ),
         };
         ResolvedOptions {
@@ -176,11 +178,11 @@ impl ResolvedOptions {
         // A read can see a write that has reached only the owners of one ring, and the next read may use the other ring.
         let reads_both_rings = forgotten == Some(Spread::Somewhere) && !planted(Mutant::ForgottenInOtherRing);
         let others = if reads_both_rings {
-            cluster.owners_of_other_rings(partition).len()
+            cluster.ring.owners_of_other_rings(partition).len()
         } else {
             0
         };
-        let owners = u8::try_from(cluster.owner_count(partition) + others).unwrap_or(u8::MAX);
+        let owners = u8::try_from(cluster.ring.owner_count(partition) + others).unwrap_or(u8::MAX);
         let least = match forgotten {
             Some(spread) if !planted(Mutant::ForgottenIgnored) => spread.required(owners),
             _ => 0,

@@ -28,7 +28,7 @@ pub(crate) fn on_peer_read(cx: &mut Context<'_>, from: NodeId, read: &PeerRead) 
 fn known_to_peer(cx: &mut Context<'_>, request: &PeerRead) -> Result<Known, Refusal> {
     let cluster = cx.cluster;
     let address = cx.store.address_of(cluster, &request.at).ok_or(Refusal::NotOwner)?;
-    cluster.check_epoch(request.epoch)?;
+    cluster.ring.check_epoch(request.epoch)?;
     let Some((r, counted)) = quorum_of(request.asks) else {
         return cx.read_hints(&address).map(Known::Object).map_err(|_| Refusal::Damaged);
     };
@@ -61,7 +61,7 @@ pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address
         return false;
     };
     let partition = address.partition;
-    usize::from(r) < cluster.owner_count(partition)
+    usize::from(r) < cluster.ring.owner_count(partition)
         && store.remembers_digest(address, digest)
         && check_readable(cluster, store, address).is_ok()
         && store.confirmation.counts_in_read(cluster, partition, r, counted)
@@ -69,7 +69,7 @@ pub(crate) fn is_surely_same(cluster: &Cluster, store: &Store, address: &Address
 
 /// Whether others may see this node's copy of a key.
 fn check_readable(cluster: &Cluster, store: &Store, address: &Address) -> Result<(), Refusal> {
-    if !cluster.holds(address.partition) {
+    if !cluster.ring.holds(address.partition) {
         Err(Refusal::NotOwner)
     } else if store.replica.is_recovering(address.partition) {
         Err(Refusal::Recovering)

@@ -78,7 +78,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
         .check_disk_space(cluster, stores)
         .map_err(|_| Refusal::Storage)?;
     let address = cx.store.address_of(cluster, &delta.at).ok_or(Refusal::NotOwner)?;
-    cluster.check_epoch(epoch)?;
+    cluster.ring.check_epoch(epoch)?;
     // A coordinator that has missed the declaration would acknowledge a write that no read finds.
     if !cx.catalog.serves(cluster, &address.bucket, address.partition.placement) {
         cx.catalog.send_metadata(cx.outbox, from);
@@ -96,7 +96,7 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
             .admit(cluster, (from, epoch), address.partition, &delta.dots)?;
     }
     let mut delta = Arc::unwrap_or_clone(delta);
-    if let Some(abridged) = abridged.filter(|_| cluster.holds(address.partition)) {
+    if let Some(abridged) = abridged.filter(|_| cluster.ring.holds(address.partition)) {
         // Use only the replica, not this node's hints, because the result is joined into the replica. If the record cannot be read, ask
         // for the whole key: that write handles the error.
         let own = cx.store.replica.read_to_write(&address).ok();
@@ -114,8 +114,8 @@ fn store_peer_write(cx: &mut Context<'_>, from: NodeId, write: PeerWrite) -> Res
                 hint_refused(cluster, cx.outbox, owner, &error);
                 Refusal::Overloaded
             }),
-        None if !cluster.holds(address.partition) && epoch < cluster.epoch() => Err(Refusal::HandedOver),
-        None if !cluster.holds(address.partition) => Err(Refusal::NotOwner),
+        None if !cluster.ring.holds(address.partition) && epoch < cluster.epoch() => Err(Refusal::HandedOver),
+        None if !cluster.ring.holds(address.partition) => Err(Refusal::NotOwner),
         None => store_and_testify(cx, &address, delta, inquiry).map_err(|_| Refusal::Damaged),
     }
 }

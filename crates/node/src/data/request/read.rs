@@ -13,6 +13,9 @@ use annulus_ring::{Address, Layout, NodeId, Topology};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
+use crate::cluster::regions::regions_answering;
+use crate::cluster::time::check_time;
+use crate::cluster::token::seal;
 use crate::data::participants::regional::required_near;
 use crate::data::participants::{RequestNodes, readers};
 use crate::data::request::change::NewChange;
@@ -58,7 +61,7 @@ impl Behaviour for Task<ReadWork> {
 
     /// Ends the read at its deadline. Before that, asks all owners again after a pause, or an additional owner if an answer is slow.
     fn on_timer(mut self: Box<Self>, data: &mut DataPath, cx: &mut Context<'_>) {
-        let now = cx.cluster.clocks();
+        let now = cx.cluster.time.clocks();
         let work = &mut self.work;
         let pause = work.pause.as_mut().filter(|_| !self.replied);
         let gives_up = pause.as_ref().is_some_and(|pause| pause.must_give_up(now.monotonic));
@@ -202,7 +205,7 @@ impl ReadWork {
 
     /// The same read, of all owners in the ring that answers reads.
     fn again_in_one_ring(self, cluster: &Cluster) -> NewRead {
-        let owners = u8::try_from(cluster.owner_count(self.address.partition)).unwrap_or(u8::MAX);
+        let owners = u8::try_from(cluster.ring.owner_count(self.address.partition)).unwrap_or(u8::MAX);
         let options = ResolvedOptions {
             r: owners,
             least: owners,
@@ -405,10 +408,10 @@ impl Requests {
     /// that the read missed stays as a sibling.
     fn informed_write(&mut self, cx: &mut Context<'_>, requester: Requester, write: InformedWrite, read: &ReadWork) {
         let cluster = cx.cluster;
-        let now = cluster.clocks();
+        let now = cluster.time.clocks();
         let (address, merged, options) = (read.address.clone(), read.round.merged().clone(), read.options);
         // This node may have stored other writes since the read began.
-        let known = if cluster.holds(address.partition) {
+        let known = if cluster.ring.holds(address.partition) {
             cx.store.read_stored(&address)
         } else {
             cx.store.replica.hints().joined(&address)
@@ -462,7 +465,7 @@ impl Requests {
             // An earlier attempt has checked the condition and written. The client has not seen what came after that.
             sent if is_written => sent,
             _ if !is_met && !planted(Mutant::GuardIgnored) => {
-                let region = cluster.regions_answering(address.partition, read.round.quorum());
+                let region = regions_answering(cluster, address.partition, read.round.quorum());
                 return self.reply(cx, requester, Err(Failure::ConditionFailed { etag, region }));
             }
             Some(sent) if write.condition.is_none() && options.policy == ConflictPolicy::Counter => Some(sent),
@@ -499,7 +502,7 @@ impl Requests {
 
 /// What this node knows of the key as an owner. `None` if it is no owner, is recovering, or the record is damaged.
 fn known_here(cx: &mut Context<'_>, address: &Address, who: &RequestNodes) -> Option<Object> {
-    let is_owner = who.owners.contains(&who.me) || cx.cluster.owns(address.partition);
+    let is_owner = who.owners.contains(&who.me) || cx.cluster.ring.owns(address.partition);
     if !is_owner || cx.store.replica.is_recovering(address.partition) {
         return None;
     }
@@ -543,8 +546,8 @@ fn send_read_steps(cx: &mut Context<'_>, task: &Task<ReadWork>, steps: Vec<ReadS
 fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
     let cluster = cx.cluster;
     let merged = work.round.merged();
-    if merged.first_expiry().is_some() && !cluster.time().has_agreed() {
-        cluster.check_time()?;
+    if merged.first_expiry().is_some() && !cluster.time.has_agreed() {
+        check_time(cluster)?;
     }
     let live = cx.catalog.as_read(cluster, &work.address.bucket, merged);
     let versions = live.shown(cluster.wall_millis(), work.options.policy);
@@ -553,7 +556,7 @@ fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
         etag: etag(&versions),
         versions,
         parts: live.parts(cluster.wall_millis(), work.options.policy),
-        token: cluster.seal(&work.address, merged.context(), merged.dots()),
+        token: seal(cluster, &work.address, merged.context(), merged.dots()),
         answered: answered + work.round.unconfirmed(),
         unconfirmed: work.round.unconfirmed(),
         n: work.n,
@@ -565,7 +568,7 @@ fn found_by_read(cx: &Context<'_>, work: &ReadWork, answered: u8) -> Reply {
             None => Spread::default(),
         },
         seen: work.seen.as_ref().map(|_| Box::new(merged.context().clone())),
-        region: cluster.regions_answering(work.address.partition, work.round.quorum()),
+        region: regions_answering(cluster, work.address.partition, work.round.quorum()),
         behind: cx.store.behind(cluster, work.address.partition, work.round.quorum()),
     }))
 }
@@ -577,7 +580,7 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
         return;
     }
     let stores = Stores::in_delta(&merged);
-    stale.retain(|owner| cluster.has_disk_space(*owner, stores));
+    stale.retain(|owner| cluster.disks.has_room(*owner, stores));
     let dots = merged.dots().collect();
     let delta = Arc::new(cx.store.delta(cluster, address, dots, merged));
     cx.outbox.counters.read_repairs += stale.len() as u64;
@@ -605,7 +608,7 @@ pub(crate) fn send_unasked(cluster: &Cluster, outbox: &mut Outbox, mut owners: V
             inquiry: None,
         };
         let there = cluster.region_of(to);
-        let message = if cluster.is_regional(delta.at.placement) && there != cluster.region_of(cluster.me()) {
+        let message = if cluster.ring.is_regional(delta.at.placement) && there != cluster.region_of(cluster.me()) {
             let on = owners
                 .extract_if(.., |owner| cluster.region_of(*owner) == there)
                 .collect();

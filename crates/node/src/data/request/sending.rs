@@ -92,7 +92,7 @@ pub(super) fn run_write_steps(cx: &mut Context<'_>, task: &mut Task<WriteWork>, 
 
 /// If the connection to an owner is full, postpones the copies for it and for those to which it would pass the write on.
 fn postpones(cluster: &Cluster, outbox: &mut Outbox, work: &mut WriteWork, to: NodeId, on: &[NodeId]) -> bool {
-    let postpones = cluster.is_connection_full(to) && work.round.postpone(&[on, &[to]].concat());
+    let postpones = cluster.full_connections.is_full(cluster.now(), to) && work.round.postpone(&[on, &[to]].concat());
     outbox.counters.copies_postponed += if postpones { 1 + on.len() as u64 } else { 0 };
     postpones
 }

@@ -138,7 +138,7 @@ impl Requests {
         cx.catalog.check_has_keys(&transaction.bucket)?;
         let deadline = cluster.now() + transaction.timeout.unwrap_or(cluster.settings().timeout);
         // Meanwhile its client may have sent it through another node, and that answer may be forgotten.
-        if let (Some(since), Some(idempotency)) = (cluster.paused_since(), transaction.idempotency)
+        if let (Some(since), Some(idempotency)) = (cluster.time.paused_since(), transaction.idempotency)
             && since + idempotency.lifetime <= deadline
         {
             let reason =
@@ -348,13 +348,13 @@ impl Requests {
 
 /// The owners take turns after each refusal, the nearest one first.
 fn nearest_copy(cluster: &Cluster, group: Group, refusals: u32) -> Option<NodeId> {
-    let mut owners = cluster.owners_of_group(group).to_vec();
+    let mut owners = cluster.ring.owners_of_group(group).to_vec();
     owners.retain(|owner| cluster.is_reachable(*owner));
     owners.order_by_key(|owner| {
         (
             *owner != cluster.me(),
             cluster.round_trip_to(cluster.region_of(*owner)),
-            cluster.distance_to(*owner),
+            cluster.ring.distance_to(*owner),
         )
     });
     owners.get((refusals as usize).checked_rem(owners.len())?).copied()
@@ -373,7 +373,7 @@ fn answer_of(cx: &Context<'_>, work: &StrongWork, mut transacted: Transacted) ->
     if work.form == Form::Transaction {
         return Answer::Transacted(Box::new(transacted));
     }
-    let n = u8::try_from(cx.cluster.owners_of_group(work.group).len()).unwrap_or(u8::MAX);
+    let n = u8::try_from(cx.cluster.ring.owners_of_group(work.group).len()).unwrap_or(u8::MAX);
     let answered = if work.form == Form::StaleKey { 1 } else { n / 2 + 1 };
     debug_assert_eq!(transacted.results.len(), 1, "a request for a key has one line");
     let result = transacted.results.pop();

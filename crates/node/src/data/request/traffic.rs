@@ -22,11 +22,11 @@ impl TrafficCounts {
                 .into_iter()
                 .any(|member| cluster.region_of(member) != here);
             let days = self.days.take().filter(|_| has_regions);
-            let days = days.or_else(|| has_regions.then(|| Days::beginning(cluster.clocks())));
+            let days = days.or_else(|| has_regions.then(|| Days::beginning(cluster.time.clocks())));
             *self = TrafficCounts { days, epoch };
         }
         if let Some(days) = &mut self.days {
-            days.begin_day_if_due(cluster.clocks());
+            days.begin_day_if_due(cluster.time.clocks());
         }
     }
 
@@ -34,7 +34,7 @@ impl TrafficCounts {
         TrafficView {
             node: cluster.settings().name.as_str().to_owned(),
             region: cluster.region_of(cluster.me()).to_owned(),
-            since: self.since(cluster.clocks()),
+            since: self.since(cluster.time.clocks()),
             buckets: self.buckets(),
         }
     }

@@ -17,7 +17,9 @@ use annulus_sorting::Order as _;
 use crate::catalog::origins::origin;
 use crate::catalog::why_sealed;
 use crate::cluster::Cluster;
-use crate::cluster::disk_space::Stores;
+use crate::cluster::disk_space::{Stores, full_disks_of};
+use crate::cluster::regions::regions_answering;
+use crate::cluster::token::seal;
 use crate::data::participants::regional::check_each_region;
 use crate::data::participants::{RequestNodes, participants};
 use crate::data::request::change::{as_coordinator, under_new_dots};
@@ -223,7 +225,7 @@ impl Requests {
         let work = WriteWork {
             hearing,
             counts_all: !placement.is_definable()
-                || !(cx.cluster.is_regional(placement) || cx.cluster.is_ring_changing()),
+                || !(cx.cluster.ring.is_regional(placement) || cx.cluster.ring.is_changing()),
             round,
             write,
             epoch: cx.cluster.epoch(),
@@ -320,7 +322,7 @@ pub(super) fn plan_write(
     }
     if round.verdict() == Verdict::Unreachable {
         if stores == Stores::Values
-            && let Some(failure) = cluster.full_disks_of(&who.owners)
+            && let Some(failure) = full_disks_of(cluster, &who.owners)
         {
             return Err(failure);
         }
@@ -378,7 +380,7 @@ fn prepare(
         }
     };
     Ok(PreparedWrite {
-        token: cluster.seal(&write.address, &seen, delta.object.dots()),
+        token: seal(cluster, &write.address, &seen, delta.object.dots()),
         address: write.address,
         delta: Arc::new(delta),
         abridged: None,
@@ -483,7 +485,7 @@ fn delete_counter(
 pub(super) fn stamp_write(cluster: &Cluster, store: &mut Store, expiry: Option<Expiry>) -> (Timestamp, Option<u64>) {
     let modified = store.stamps.next(cluster);
     let expires = expiry.map(|expiry| match expiry {
-        Expiry::After(ttl) => cluster.end_of(modified, ttl),
+        Expiry::After(ttl) => cluster.time.end_of(modified, ttl),
         Expiry::At(time) => time,
     });
     (modified, expires)
@@ -578,7 +580,7 @@ fn written(cluster: &Cluster, work: &mut WriteWork) -> Answer {
             owners if 2 * owners > work.n && work.counts_all => Spread::Majority,
             _ => Spread::Somewhere,
         },
-        region: cluster.regions_answering(work.write.address.partition, quorum),
+        region: regions_answering(cluster, work.write.address.partition, quorum),
     })
 }
 

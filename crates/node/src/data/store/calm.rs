@@ -28,7 +28,7 @@ impl Store {
     /// Called each second.
     pub(crate) fn track_writes_in_flight(&mut self, cluster: &Cluster) {
         if !self.replica.hints().is_empty()
-            || cluster.is_ring_changing()
+            || cluster.ring.is_changing()
             || cluster.members_if_all_reachable().is_none()
         {
             self.calm.interrupt(cluster);
@@ -47,6 +47,6 @@ impl Store {
         let has_more = |peer| self.heard.beyond(peer, partition, clock).is_some();
         self.calm.0 + in_flight <= cluster.now()
             && self.spread_of(cluster, partition, &[dot].into_iter().collect()) == Spread::Everywhere
-            && !cluster.other_holders(partition).into_iter().any(has_more)
+            && !cluster.ring.other_holders(partition).into_iter().any(has_more)
     }
 }

@@ -33,6 +33,6 @@ impl Context<'_> {
         self.store.clients.note_request(self.cluster);
         let in_time = self.cluster.now() <= deadline;
         self.outbox.counters.expired += u64::from(!in_time);
-        in_time && !self.cluster.waits_after_restore()
+        in_time && !self.cluster.vouches.waits_after_restore()
     }
 }

@@ -34,7 +34,7 @@ use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
-use crate::cluster::regions::majority;
+use crate::cluster::regions::{counted_owners, majority, near_owners};
 use crate::data::store::region_lag::RegionLags;
 use crate::data::store::{Store, records};
 use crate::stored::Replica;
@@ -109,7 +109,7 @@ impl Confirmation {
         self.unconfirm_all(cluster);
         let is_original = cluster.settings().is_original
             && (was_whole || planted(Mutant::DoubtForgottenByRestart))
-            && !cluster.waits_after_restore()
+            && !cluster.vouches.waits_after_restore()
             && !replica.is_any_recovering();
         for (partition, state) in &mut self.unconfirmed {
             // Groups have rules of their own.
@@ -134,7 +134,7 @@ impl Confirmation {
 
     /// Marks all partitions as unconfirmed.
     pub(crate) fn unconfirm_all(&mut self, cluster: &Cluster) {
-        for partition in cluster.held() {
+        for partition in cluster.ring.held() {
             self.unconfirm(cluster, partition);
         }
     }
@@ -157,7 +157,7 @@ impl Confirmation {
     }
 
     fn must_catch_up(&mut self, cluster: &Cluster, partition: PartitionId, state: Unconfirmed) {
-        if cluster.other_owners(partition).is_empty() {
+        if cluster.ring.other_owners(partition).is_empty() {
             return;
         }
         self.has_changed = true;
@@ -193,12 +193,12 @@ impl Confirmation {
             return;
         }
         debug_assert_ne!(peer, cluster.me(), "a node catches up only with others");
-        let others = cluster.other_owners(partition);
+        let others = cluster.ring.other_owners(partition);
         if !others.contains(&peer) {
             return;
         }
         let is_intact_neighbour =
-            cluster.is_regional(partition.placement) && regions.is_intact_neighbour(cluster, peer);
+            cluster.ring.is_regional(partition.placement) && regions.is_intact_neighbour(cluster, peer);
         let Some(state) = self.unconfirmed.get_mut(&partition) else {
             return;
         };
@@ -207,11 +207,11 @@ impl Confirmation {
         state.has_intact_neighbour |= is_intact_neighbour;
         let has_intact_neighbour = state.has_intact_neighbour;
         let has_all = others.iter().all(|owner| state.caught.contains(owner));
-        let is_too_early = planted(Mutant::GainedAfterOne) && !cluster.owns(partition);
+        let is_too_early = planted(Mutant::GainedAfterOne) && !cluster.ring.owns(partition);
         if has_all || planted(Mutant::TrustedAfterOne) || is_too_early {
             self.unconfirmed.remove(&partition);
             replica.finish_recovery(partition);
-        } else if cluster.gains(partition) && self.has_caught_up_without_absent(cluster, partition) {
+        } else if cluster.ring.gains(partition) && self.has_caught_up_without_absent(cluster, partition) {
             // It has all that the owners had whose place it takes, so it counts as they would. It stays unconfirmed until it has caught up with the
             // absent ones too.
             let leaving = cluster
@@ -236,9 +236,9 @@ impl Confirmation {
         let Some(state) = self.unconfirmed.get(&partition) else {
             return true;
         };
-        let others = cluster.other_owners(partition).into_iter();
-        let mut needed = others.filter(|owner| !cluster.absent().contains(owner));
-        !cluster.absent().is_empty() && needed.all(|owner| state.caught.contains(&owner))
+        let others = cluster.ring.other_owners(partition).into_iter();
+        let mut needed = others.filter(|owner| !cluster.silence.absent().contains(owner));
+        !cluster.silence.absent().is_empty() && needed.all(|owner| state.caught.contains(&owner))
     }
 
     /// Whether this node counts in a read that requires this many owners.
@@ -284,8 +284,8 @@ impl Confirmation {
         let (Some(state), Some(topology)) = (self.unconfirmed.get(&partition), cluster.topology()) else {
             return true;
         };
-        if counted != Counted::All && cluster.is_regional(partition.placement) {
-            let near = cluster.near_owners(partition);
+        if counted != Counted::All && cluster.ring.is_regional(partition.placement) {
+            let near = near_owners(cluster, partition);
             let caught = near.iter().filter(|owner| state.caught.contains(owner)).count();
             let is_witnessed = state.has_intact_neighbour || !cluster.settings().is_restored;
             return state.counts || (is_witnessed && caught >= near.len().min(usize::from(owners)));
@@ -308,7 +308,7 @@ impl Store {
     /// Whether this node's clock of a partition provably covers every write that the node ever acknowledged there.
     pub(crate) fn has_complete_clock(&self, cluster: &Cluster, partition: PartitionId) -> bool {
         cluster.is_epoch_confirmed()
-            && cluster.owns(partition)
+            && cluster.ring.owns(partition)
             && !self.replica.is_recovering(partition)
             && (self.confirmation.is_confirmed(partition) || planted(Mutant::ClosedWithoutRegion))
     }
@@ -320,13 +320,13 @@ impl Store {
         let has_one = |counted| self.confirmation.has_caught_up_with(cluster, partition, 1, counted);
         let reaches_none = |owners: Vec<NodeId>| !owners.iter().any(|owner| cluster.is_reachable(*owner));
         let neighbours = || {
-            let mut near = cluster.near_owners(partition);
+            let mut near = near_owners(cluster, partition);
             near.retain(|owner| cluster.region_of(*owner) == cluster.region_of(cluster.me()));
             near
         };
         let is_alone = || {
             !cluster.is_epoch_confirmed()
-                || reaches_none(cluster.other_owners(partition))
+                || reaches_none(cluster.ring.other_owners(partition))
                 || (has_one(Counted::All) && reaches_none(neighbours()))
         };
         !self.replica.is_recovering(partition) && (has_one(Counted::Region) || (mode == Mode::Sloppy && is_alone()))
@@ -336,14 +336,14 @@ impl Store {
     /// writes for them, or it reaches all their owners and does not count in reads yet.
     pub(super) fn count_not_serving(&self, cluster: &Cluster) -> usize {
         let does_not_count_yet = |partition: PartitionId| {
-            let r = majority(cluster.counted_owners(partition, cluster.me(), Counted::All).into());
+            let r = majority(counted_owners(cluster, partition, cluster.me(), Counted::All).into());
             !partition.placement.is_strong()
-                && !cluster.is_regional(partition.placement)
+                && !cluster.ring.is_regional(partition.placement)
                 && !self.confirmation.counts_in_read(cluster, partition, r, Counted::All)
                 && reaches_all_owners(cluster, partition)
         };
         let refuses = |partition| {
-            cluster.owns(partition)
+            cluster.ring.owns(partition)
                 && (!self.may_coordinate(cluster, partition, Mode::Sloppy) || does_not_count_yet(partition))
         };
         let unconfirmed = self.confirmation.unconfirmed.keys();
@@ -353,6 +353,7 @@ impl Store {
 
 fn reaches_all_owners(cluster: &Cluster, partition: PartitionId) -> bool {
     cluster
+        .ring
         .other_owners(partition)
         .iter()
         .all(|owner| cluster.is_reachable(*owner))

@@ -109,10 +109,10 @@ impl Store {
         if !self.replica.is_any_recovering() || !cluster.is_epoch_confirmed() {
             return;
         }
-        let mut recovering = cluster.held();
+        let mut recovering = cluster.ring.held();
         recovering.retain(|partition| self.replica.is_recovering(*partition));
         for partition in &recovering {
-            if cluster.other_owners(*partition).is_empty() {
+            if cluster.ring.other_owners(*partition).is_empty() {
                 self.replica.finish_recovery(*partition);
             }
         }
@@ -126,8 +126,8 @@ impl Store {
         if !self.replica.is_any_recovering() {
             return Vec::new();
         }
-        let is_recovering = |partition| cluster.owns(partition) && self.replica.is_recovering(partition);
-        cluster.partitions_where(is_recovering)
+        let is_recovering = |partition| cluster.ring.owns(partition) && self.replica.is_recovering(partition);
+        cluster.ring.partitions_where(is_recovering)
     }
 
     /// A read failed, and not just for one record. Logs a warning if the engine is still usable. Otherwise the node stops using

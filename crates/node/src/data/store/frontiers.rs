@@ -44,7 +44,7 @@ impl Frontiers {
     pub(super) fn unmoved(&self, cluster: &Cluster) -> u64 {
         match self.unmoved {
             (epoch, count) if epoch == cluster.epoch() => count,
-            _ => u64::from(cluster.has_groups()),
+            _ => u64::from(cluster.ring.has_groups()),
         }
     }
 }
@@ -105,7 +105,7 @@ impl Store {
         let agrees = |clock: &CausalContext| {
             clock.max_counter(actor) > 0 && clock.before(actor.node, actor.incarnation) == frontier.earlier_dots
         };
-        let mut holders = cluster.other_holders(partition).into_iter();
+        let mut holders = cluster.ring.other_holders(partition).into_iter();
         let all_agree = agrees(self.replica.clock(partition))
             && holders.all(|holder| self.heard.get(holder, partition).is_some_and(agrees));
         all_agree.then(|| {

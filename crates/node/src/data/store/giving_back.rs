@@ -68,18 +68,18 @@ impl Doubt {
         let is_in_doubt = self.matters(cluster);
         let must_take = |partition| {
             let mut new = topology.gaining_owners(partition);
-            is_in_doubt && cluster.owns(partition) && new.any(|new| !self.caught.contains(&(partition, new)))
+            is_in_doubt && cluster.ring.owns(partition) && new.any(|new| !self.caught.contains(&(partition, new)))
         };
         let must_give = |partition| {
-            let old = cluster.other_owners(partition).into_iter();
+            let old = cluster.ring.other_owners(partition).into_iter();
             // An earlier clock may be from before the loss of data for which the change was cancelled.
             let fresh = old.filter(|old| heard.is_fresh(cluster, *old, partition));
             let clocks = fresh.filter_map(|old| heard.get(old, partition));
             let lacking = clocks.fold(replica.clock(partition).clone(), |ours, theirs| ours.difference(theirs));
             !lacking.is_empty()
         };
-        let is_open = |partition| must_take(partition) || (cluster.gains(partition) && must_give(partition));
-        cluster.partitions_where(is_open).len() as u64
+        let is_open = |partition| must_take(partition) || (cluster.ring.gains(partition) && must_give(partition));
+        cluster.ring.partitions_where(is_open).len() as u64
     }
 }
 

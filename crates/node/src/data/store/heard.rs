@@ -131,7 +131,7 @@ impl Store {
     /// How many owners of a partition this node knows to have these dots. The partition may have been divided since.
     pub(crate) fn spread_of(&self, cluster: &Cluster, partition: PartitionId, dots: &CausalContext) -> Spread {
         let is_present = partition.is_one_of(self.replica.layout().partitions());
-        if !is_present || !cluster.holds(partition) || !dots.is_subset(self.replica.clock(partition)) {
+        if !is_present || !cluster.ring.holds(partition) || !dots.is_subset(self.replica.clock(partition)) {
             return Spread::Nowhere;
         }
         let has = |peer: NodeId| {
@@ -139,7 +139,7 @@ impl Store {
                 .get(peer, partition)
                 .is_some_and(|clock| dots.is_subset(clock))
         };
-        let mut lacking = cluster.other_holders(partition);
+        let mut lacking = cluster.ring.other_holders(partition);
         lacking.retain(|peer| !has(*peer));
         match cluster.topology() {
             _ if lacking.is_empty() => Spread::Everywhere,

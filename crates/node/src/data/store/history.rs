@@ -11,6 +11,7 @@ use annulus_storage::LogPosition;
 use crate::catalog::Catalog;
 use crate::catalog::origins::is_part_consumer;
 use crate::cluster::Cluster;
+use crate::cluster::token::open_feed_token;
 use crate::data::store::Store;
 use crate::data::store::witness::Witness;
 
@@ -42,7 +43,7 @@ impl Store {
     pub(crate) fn retain_history(&mut self, cluster: &Cluster, catalog: &Catalog) {
         let lifetime = cluster.settings().consumer_lifetime;
         // A wrong clock must not expire all consumers.
-        let now = cluster.time().is_known().then_some(cluster.wall_millis());
+        let now = cluster.time.is_known().then_some(cluster.wall_millis());
         let is_live = |record: &&ConsumerRecord| {
             let age = now.map_or(0, |now| now.saturating_sub(record.updated_ms()));
             Duration::from_millis(age) < lifetime
@@ -93,7 +94,7 @@ pub(crate) fn position_of(place: Place) -> LogPosition {
 
 /// Whether some node that has named a place in this token is sure to have had the same disk since. Then the cluster was not restored.
 pub(crate) fn knows_token(witness: &Witness, cluster: &Cluster, bucket: &Bucket, token: &str) -> bool {
-    let Ok(position) = cluster.open_feed_token(bucket, token) else {
+    let Ok(position) = open_feed_token(cluster, bucket, token) else {
         return false;
     };
     position.sources.iter().chain(&position.covered).any(|(node, place)| {
@@ -107,9 +108,7 @@ pub(crate) fn knows_token(witness: &Witness, cluster: &Cluster, bucket: &Bucket,
 
 /// Where a consumer could continue in this node's log.
 pub(crate) fn place_of(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<Place> {
-    let position = cluster
-        .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
-        .ok()?;
+    let position = open_feed_token(cluster, &consumer.bucket, consumer.token.as_ref()?).ok()?;
     let places = [position.sources.get(&cluster.me()), position.covered.get(&cluster.me())];
     let known = places
         .into_iter()
@@ -120,9 +119,7 @@ pub(crate) fn place_of(witness: &Witness, cluster: &Cluster, consumer: &Consumer
 
 /// The consumer has read everything that this node's log names before this batch. `None` if that is not known.
 pub(crate) fn batch_read_by(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<u64> {
-    let position = cluster
-        .open_feed_token(&consumer.bucket, consumer.token.as_ref()?)
-        .ok()?;
+    let position = open_feed_token(cluster, &consumer.bucket, consumer.token.as_ref()?).ok()?;
     let place = place_of(witness, cluster, consumer).filter(|_| position.snapshot.is_none())?;
     Some(place.batch)
 }

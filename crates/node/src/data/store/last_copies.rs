@@ -54,7 +54,7 @@ impl Store {
             return;
         };
         let may_be_last = |partition| topology.may_keep_last_copies(cluster.me(), partition);
-        let partitions = cluster.partitions_where(may_be_last).into_iter();
+        let partitions = cluster.ring.partitions_where(may_be_last).into_iter();
         let clocks = partitions.map(|partition| (partition, self.replica.clock(partition).clone()));
         self.unchecked_copies.clocks = clocks.filter(|(_, clock)| !clock.is_empty()).gather();
         if !self.unchecked_copies.clocks.is_empty() {

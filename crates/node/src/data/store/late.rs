@@ -14,7 +14,7 @@ pub(crate) struct LatePeers(Vec<NodeId>);
 impl LatePeers {
     /// Owners that are late are asked last, and before them those with full disks, which may lack the latest values.
     pub(crate) fn penalty(&self, cluster: &Cluster, owner: NodeId) -> Penalty {
-        (self.0.contains(&owner), !cluster.has_disk_space(owner, Stores::Values))
+        (self.0.contains(&owner), !cluster.disks.has_room(owner, Stores::Values))
     }
 
     /// These peers have not answered in time. Until one of them is heard again, it does not delay other requests.

@@ -34,7 +34,8 @@ impl Store {
         buckets: &BTreeSet<Bucket>,
     ) -> Option<u64> {
         let partitions = self.replica.layout().partitions().ids(placement);
-        let whole = partitions.filter(|partition| cluster.owns(*partition) && !self.replica.is_recovering(*partition));
+        let whole =
+            partitions.filter(|partition| cluster.ring.owns(*partition) && !self.replica.is_recovering(*partition));
         sampling::bytes_in_partition(&self.replica, whole, buckets, SAMPLE_BYTES).ok()?
     }
 
@@ -52,7 +53,7 @@ impl Store {
         // Strong buckets need no heirs: their logs bring all writes.
         let inherits = |partition: PartitionId| {
             let is_heir = || {
-                cluster.gains(partition)
+                cluster.ring.gains(partition)
                     || (before.takes_over(cluster.me(), partition) && !planted(Mutant::StayingTrusted))
             };
             let has_leaver = || {
@@ -77,14 +78,14 @@ impl Store {
         if is_left_behind(before, topology, cluster.me()) {
             return self.give_up();
         }
-        let held = cluster.held();
+        let held = cluster.ring.held();
         let takes_over = |partition: &PartitionId| {
             let is_due = |topology: &Topology| topology.takes_over(cluster.me(), *partition);
             cluster.topology().is_some_and(is_due) && !is_due(before) && !planted(Mutant::StayingTrusted)
         };
         let taken_over: Vec<PartitionId> = held.iter().copied().filter(takes_over).collect();
         // If this node is now the only owner, there is nobody left to catch up with.
-        let has_others = |partition: &PartitionId| !cluster.other_owners(*partition).is_empty();
+        let has_others = |partition: &PartitionId| !cluster.ring.other_owners(*partition).is_empty();
         let shared: Vec<PartitionId> = held.iter().copied().filter(has_others).collect();
         self.confirmation.keep_only(&shared);
         let whole = |part| topology.ring().layout().whole_in(before.ring().partitions(), part);
@@ -97,14 +98,14 @@ impl Store {
                 if !planted(Mutant::GainedTrusted) {
                     self.recover(cluster, outbox, partition);
                 }
-            } else if writes_begin && !cluster.owns(partition) && !planted(Mutant::GainedTrusted) {
+            } else if writes_begin && !cluster.ring.owns(partition) && !planted(Mutant::GainedTrusted) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
                 self.confirmation.unconfirm(cluster, partition);
             } else if has_new_sources && is_intact_owner(&self.replica, cluster, partition) {
                 self.confirmation.take_back(cluster, partition);
             } else if has_new_sources {
                 self.confirmation.unconfirm(cluster, partition);
-            } else if takes_back && cluster.owns(partition) {
+            } else if takes_back && cluster.ring.owns(partition) {
                 self.confirmation.take_back(cluster, partition);
             } else if self.replica.is_recovering(partition) && self.confirmation.is_confirmed(partition) {
                 // There was no other owner to catch up with before. Now there may be one.
@@ -136,9 +137,11 @@ impl Store {
         }
         let is_open = |partition| {
             let is_open = self.replica.is_recovering(partition) || !self.confirmation.is_confirmed(partition);
-            cluster.holds(partition) && is_open && !self.confirmation.has_caught_up_without_absent(cluster, partition)
+            cluster.ring.holds(partition)
+                && is_open
+                && !self.confirmation.has_caught_up_without_absent(cluster, partition)
         };
-        let mut unfinished = cluster.partitions_where(is_open).len() as u64 + self.frontiers.unmoved(cluster);
+        let mut unfinished = cluster.ring.partitions_where(is_open).len() as u64 + self.frontiers.unmoved(cluster);
         unfinished += splitting::unprepared(&self.replica) as u64;
         unfinished += self.stragglers.left(cluster, topology, &self.replica, &self.heard);
         unfinished += self.unchecked_copies.count();
@@ -174,7 +177,7 @@ fn is_intact_owner(replica: &Replica, cluster: &Cluster, partition: PartitionId)
     };
     let owners = topology.preference_list(partition).owners;
     let lost = owners.iter().filter(|owner| topology.is_lost(**owner)).count();
-    let most = if cluster.is_regional(partition.placement) {
+    let most = if cluster.ring.is_regional(partition.placement) {
         0
     } else {
         owners.len().saturating_sub(1) / 2

@@ -14,6 +14,7 @@ use annulus_ring::{Bucket, NodeId, Topology};
 
 use crate::catalog::{Catalog, last_version_at, wall_ms_of};
 use crate::cluster::Cluster;
+use crate::cluster::token::open_feed_token;
 use crate::data::store::stamps::Stamps;
 use crate::data::store::{Store, records};
 use crate::stored::Replica;
@@ -275,7 +276,7 @@ fn lacks_check(cluster: &Cluster, record: &ConsumerRecord, losses: Losses) -> bo
     let Some(token) = &consumer.token else {
         return is_link(record) && losses.last > losses.hidden;
     };
-    let position = cluster.open_feed_token(&consumer.bucket, token).ok();
+    let position = open_feed_token(cluster, &consumer.bucket, token).ok();
     // A stored token may name no check. Its link would delete what was lost.
     let is_unaware = is_link(record) && losses.certain > losses.hidden;
     let checked = position.and_then(|position| position.checked_loss);

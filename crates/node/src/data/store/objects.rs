@@ -143,9 +143,9 @@ pub(crate) fn storage_view(replica: &Replica, cluster: &Cluster) -> api::Storage
     api::Storage {
         keys: stored.objects,
         bytes: stored.bytes,
-        free_bytes: cluster.free_bytes(),
+        free_bytes: cluster.disks.free_bytes(),
         min_free_bytes: cluster.settings().min_free_bytes,
-        is_full: cluster.is_full(),
+        is_full: cluster.disks.is_full(),
     }
 }
 
@@ -159,7 +159,7 @@ fn check_may_apply(cluster: &Cluster, address: &Address) -> Result<(), Failure> 
             reason: "it has restarted, and other members must confirm that its ring is the present one".into(),
         });
     }
-    if !cluster.holds(address.partition) {
+    if !cluster.ring.holds(address.partition) {
         return Err(Failure::NotReady {
             reason: "the ring has changed, and this node does not store the key any more".into(),
         });

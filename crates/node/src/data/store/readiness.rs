@@ -52,7 +52,7 @@ impl Store {
         self.readiness(cluster)?;
         let alone = cluster.membership().alone_for(cluster.now());
         let needs_others = cluster.topology().is_some_and(|topology| topology.ring().copies() > 1);
-        if !needs_others || cluster.member_count() < 3 || alone < cluster.settings().heartbeat * ALONE_HEARTBEATS {
+        if !needs_others || cluster.ring.member_count() < 3 || alone < cluster.settings().heartbeat * ALONE_HEARTBEATS {
             return Ok(());
         }
         let reason = format!(
@@ -68,14 +68,14 @@ impl Store {
         if let Some(reason) = &self.failed {
             return unavailable(reason.clone());
         }
-        if !cluster.is_full() {
+        if !cluster.disks.is_full() {
             return Ok(());
         }
         let disk = self.replica.disk();
         match stores {
             Stores::Values => unavailable(format!(
                 "{}; it stores new values again once there is more free space",
-                cluster.shortage()
+                cluster.disks.shortage()
             )),
             // The last of the space is for deletes. The engine knows whether there is enough for one.
             Stores::Nothing => disk.room().or_else(|error| unavailable(error.to_string())),
@@ -117,7 +117,7 @@ fn check_recovered(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
     }
     let owners: BTreeSet<NodeId> = recovering
         .iter()
-        .flat_map(|&partition| cluster.other_owners(partition))
+        .flat_map(|&partition| cluster.ring.other_owners(partition))
         .gather();
     let unreachable = owners.into_iter().filter(|&owner| !cluster.is_reachable(owner));
     let unreachable: Vec<String> = unreachable.map(|owner| cluster.name_of(owner)).collect();

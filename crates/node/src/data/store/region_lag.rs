@@ -75,7 +75,7 @@ impl Shared {
             elsewhere: Vec::new(),
             received: Volume::default(),
         };
-        debug_assert!(cluster.holds(partition), "a node speaks only for what it stores");
+        debug_assert!(cluster.ring.holds(partition), "a node speaks only for what it stores");
         let here = cluster.region_of(cluster.me());
         for owner in topology.holders(partition) {
             let region = cluster.region_of(owner);
@@ -228,7 +228,7 @@ impl RegionLags {
             self.epoch = topology.epoch();
             let layout = replica.layout().partitions();
             let before = std::mem::take(&mut self.partitions).into_iter();
-            let held = before.filter(|(partition, _)| partition.is_one_of(layout) && cluster.holds(*partition));
+            let held = before.filter(|(partition, _)| partition.is_one_of(layout) && cluster.ring.holds(*partition));
             let moved = held.map(|(partition, shared)| (partition, shared.moved(cluster, topology, partition)));
             self.partitions = moved.gather();
             self.of_peers.retain(|peer, _| topology.member(*peer).is_some());
@@ -237,7 +237,7 @@ impl RegionLags {
             .clocks()
             .partitions()
             .filter(|partition| !self.partitions.contains_key(partition));
-        let new = new.filter(|partition| cluster.holds(*partition));
+        let new = new.filter(|partition| cluster.ring.holds(*partition));
         let new: Vec<_> = new
             .map(|partition| (partition, Shared::new(cluster, topology, partition)))
             .collect();
@@ -416,7 +416,7 @@ impl Store {
         let (there, own) = (cluster.region_of(peer), &self.region_lags.own);
         if there == cluster.region_of(cluster.me()) {
             // A restored node begins to recover only once a peer has contradicted its disk.
-            let is_recovering = self.replica.is_any_recovering() || cluster.waits_after_restore();
+            let is_recovering = self.replica.is_any_recovering() || cluster.vouches.waits_after_restore();
             return Some(RegionReport {
                 is_recovering,
                 ..own.clone()

@@ -63,7 +63,7 @@ impl Gaps {
 
     /// This node has everything that a peer had of a partition a moment ago.
     pub(super) fn narrow(&mut self, cluster: &Cluster, peer: NodeId, partition: PartitionId) {
-        if self.open.is_empty() || !cluster.is_regional(partition.placement) {
+        if self.open.is_empty() || !cluster.ring.is_regional(partition.placement) {
             return;
         }
         let member = cluster.formed().ok().and_then(|formed| formed.topology.member(peer));
@@ -86,7 +86,7 @@ impl Gaps {
             let regional = ring.placements().filter(|placement| ring.is_regional(*placement));
             let mut partitions = regional.flat_map(|placement| ring.partitions().ids(placement));
             !lags.is_away(region)
-                && !partitions.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))
+                && !partitions.any(|partition| cluster.ring.owns(partition) && has_gap(cluster, partition, region, gap))
         };
         let closed: Vec<String> = self
             .open
@@ -138,7 +138,7 @@ impl Store {
     /// How old the oldest write of another region may be that a read lacks. `None` if that is not worth mentioning, or if half of the
     /// owners in each other region have answered.
     pub(crate) fn behind(&self, cluster: &Cluster, partition: PartitionId, quorum: &Quorum) -> Option<Duration> {
-        let regions = cluster.regions_of(partition.placement)?;
+        let regions = cluster.ring.regions_of(partition.placement)?;
         let here = cluster.region_of(cluster.me());
         let answers = |region: &str| {
             quorum
@@ -154,13 +154,13 @@ impl Store {
 
     /// The same for all keys that this node has of a placement.
     pub(crate) fn behind_in(&self, cluster: &Cluster, placement: Placement) -> Option<Duration> {
-        let regions = cluster.regions_of(placement).filter(|_| !placement.is_strong())?;
+        let regions = cluster.ring.regions_of(placement).filter(|_| !placement.is_strong())?;
         let here = cluster.region_of(cluster.me());
         regions.iter().find(|(region, _)| *region != here)?;
         let partitions = cluster.topology()?.ring().partitions();
         behind_where(self, cluster, |region, gap| {
             let mut all = partitions.ids(placement);
-            all.any(|partition| cluster.owns(partition) && has_gap(cluster, partition, region, gap))
+            all.any(|partition| cluster.ring.owns(partition) && has_gap(cluster, partition, region, gap))
         })
     }
 }

@@ -4,6 +4,7 @@ use annulus_causality::{HybridClock, Object, SkewError, Timestamp};
 use annulus_metadata::Record;
 
 use crate::cluster::Cluster;
+use crate::cluster::time::latest_stamp_of_peers;
 use crate::data::store::Store;
 
 #[derive(Debug)]
@@ -34,7 +35,7 @@ impl Stamps {
 
     /// Makes this node's next timestamp later than those that its peers have given so far, although it has not seen their writes.
     pub(crate) fn observe_peer_clocks(&mut self, cluster: &Cluster) {
-        if let Some(latest) = cluster.latest_stamp_of_peers() {
+        if let Some(latest) = latest_stamp_of_peers(cluster) {
             _ = self.observe(cluster, latest);
         }
     }

@@ -122,8 +122,8 @@ impl Stragglers {
 
 /// The partitions of this node that have heirs. The log of a strong bucket brings all its writes.
 fn inherited(cluster: &Cluster, topology: &Topology) -> Vec<PartitionId> {
-    cluster.partitions_where(|partition| {
-        !partition.placement.is_strong() && cluster.owns(partition) && heirs(topology, partition).next().is_some()
+    cluster.ring.partitions_where(|partition| {
+        !partition.placement.is_strong() && cluster.ring.owns(partition) && heirs(topology, partition).next().is_some()
     })
 }
 

@@ -49,7 +49,8 @@ impl Claims {
 
     fn counted<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = (NodeId, &'a Leads)> {
         let heard = self.heard.iter().map(|(node, (at, leads))| (*node, *at, leads));
-        let counts = |node, at| cluster.is_reachable(node) && !cluster.is_lost(node) && cluster.now() < at + LIFETIME;
+        let counts =
+            |node, at| cluster.is_reachable(node) && !cluster.ring.is_lost(node) && cluster.now() < at + LIFETIME;
         heard.filter_map(move |(node, at, leads)| counts(node, at).then_some((node, leads)))
     }
 

@@ -18,6 +18,7 @@ use self::remains::can_elect;
 use super::{Groups, Held};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::cluster::groups::reaches_most_owners;
 use crate::data::store::Store;
 
 /// No election takes this long.
@@ -83,7 +84,7 @@ impl Groups {
 
     /// Whether a request need not wait for an election.
     pub(crate) fn is_hopeless(&self, cluster: &Cluster, group: Group) -> bool {
-        self.is_orphaned(cluster, group) && (!cluster.reaches_most_owners(group) || self.known_closed.contains(&group))
+        self.is_orphaned(cluster, group) && (!reaches_most_owners(cluster, group) || self.known_closed.contains(&group))
     }
 
     /// An [orphaned](Self::is_orphaned) group that may have keys with this prefix.
@@ -168,7 +169,7 @@ impl Groups {
 
     /// Why a group has no leader, for a client.
     pub(crate) fn why_no_leader(&self, cluster: &Cluster, group: Group) -> String {
-        let owners = cluster.owners_of_group(group);
+        let owners = cluster.ring.owners_of_group(group);
         let away: Vec<&NodeId> = owners.iter().filter(|owner| !cluster.is_reachable(**owner)).collect();
         let count = owners.len();
         if !self.generations.contains_key(&group) {

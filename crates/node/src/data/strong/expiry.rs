@@ -119,7 +119,10 @@ impl Groups {
                 let Ok(Some((_, version))) = serving.read(cx, bucket, key) else {
                     continue;
                 };
-                match serving.timer.end_of(&version, cluster.jump_since(version.modified)) {
+                match serving
+                    .timer
+                    .end_of(&version, cluster.time.jump_since(version.modified))
+                {
                     Some(end) if end <= now => {
                         freed += if bucket.is_internal() {
                             judge::answer_bytes(&version)

@@ -40,7 +40,7 @@ impl Groups {
     /// A closed group cannot move. It holds up only a node that would delete its log, which may be the last one. A full node
     /// does not get the configuration, which follows entries with values. If the other voters are a majority, they show that the group has moved.
     pub(super) fn unmoved(&self, cluster: &Cluster, store: &Store) -> u64 {
-        if !cluster.is_ring_changing() || planted(Mutant::VotersNotMoved) {
+        if !cluster.ring.is_changing() || planted(Mutant::VotersNotMoved) {
             return 0;
         }
         let (me, closed) = (cluster.me().0, self.closed(cluster, store));
@@ -56,7 +56,7 @@ impl Groups {
                     || config.voters.is_empty()
                     || (closed.contains_key(group) && self.unused.contains(&group.placement))
             };
-            let is_spared = cluster.is_full()
+            let is_spared = cluster.disks.is_full()
                 && self.leader_of(cluster, **group).is_some()
                 && most_have_space(cluster, &wanted.voters);
             wanted.needs_epoch && wanted.holders.contains(&me) && !is_done && !is_spared
@@ -68,6 +68,6 @@ impl Groups {
 fn most_have_space(cluster: &Cluster, voters: &[u64]) -> bool {
     let with_space = voters
         .iter()
-        .filter(|node| cluster.has_disk_space(NodeId(**node), Stores::Values));
+        .filter(|node| cluster.disks.has_room(NodeId(**node), Stores::Values));
     2 * with_space.count() > voters.len()
 }

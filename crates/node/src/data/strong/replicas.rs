@@ -162,7 +162,7 @@ impl Groups {
                 self.begin_generation(cx, group, founding);
                 self.claims.leaderless.remove(&group);
             }
-            if cluster.holds_group(group) {
+            if cluster.ring.holds_group(group) {
                 let empty = || Held::starting(group, State::empty(new_id(cx.rng)), founding.generation, true);
                 self.held.entry(group).or_insert_with(empty);
                 debug_assert_eq!(self.held[&group].generation, founding.generation, "old replicas end");

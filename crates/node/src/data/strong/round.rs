@@ -91,7 +91,7 @@ impl Groups {
     pub(crate) fn on_messages(&mut self, cx: &mut Context<'_>, from: NodeId, messages: Vec<GroupMessage>) {
         let cluster = cx.cluster;
         // A peer is reachable only after its handshake, which would have shown that this disk is an old copy.
-        if !cluster.is_reachable(from) || cluster.is_lost(from) || cluster.is_lost(cluster.me()) {
+        if !cluster.is_reachable(from) || cluster.ring.is_lost(from) || cluster.ring.is_lost(cluster.me()) {
             return;
         }
         // The entries and votes that were loaded may not be synced yet, so acknowledge nothing before the first sync.
@@ -117,7 +117,7 @@ impl Groups {
             let Some(held) = self.held.get_mut(&group).filter(|held| held.generation == generation) else {
                 continue;
             };
-            if !cluster.holds_group(group)
+            if !cluster.ring.holds_group(group)
                 || (held.is_skipped_while_full(cluster, cluster.me()) && has_values(&envelope))
             {
                 continue;
@@ -272,13 +272,13 @@ impl Held {
                 .members()
                 .any(|member| member.node == node.0 && self.replica.config().votes(member.id))
         };
-        !cluster.has_disk_space(node, Stores::Values) && (!votes() || self.has_majority(cluster, Stores::Values))
+        !cluster.disks.has_room(node, Stores::Values) && (!votes() || self.has_majority(cluster, Stores::Values))
     }
 
     /// Whether a peer cannot take a message now. If it has no space, each answer to a heartbeat would make `raft` send the same entries again.
     fn withholds(&self, cluster: &Cluster, to: NodeId, envelope: &Envelope) -> bool {
         let is_probe = || matches!(envelope.step, Step::Heartbeat { .. }) && self.replica.is_probing(to.0);
-        (entry_bytes(envelope) > 0 && cluster.is_connection_full(to))
+        (entry_bytes(envelope) > 0 && cluster.full_connections.is_full(cluster.now(), to))
             || (self.is_skipped_while_full(cluster, to) && (has_values(envelope) || is_probe()))
     }
 

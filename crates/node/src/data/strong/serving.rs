@@ -20,7 +20,8 @@ use annulus_storage::{EngineError, Frontier, KeyWrite, Writes};
 use super::judge::{self, Judge, Present, Stored, Verdict};
 use super::lifetime::Timer;
 use super::{Groups, Held};
-use crate::cluster::disk_space::Stores;
+use crate::cluster::disk_space::{Stores, full_disks_of};
+use crate::cluster::time::check_time;
 use crate::data::Context;
 use crate::data::store::Store;
 use crate::requester::TaskId;
@@ -192,7 +193,7 @@ impl Held {
         let tip = lead.tip.as_ref().unwrap_or(applied).clone();
         let timer = *lead
             .timer
-            .insert(Timer::follow(lead.timer, cx.cluster.clocks(), tip.revision));
+            .insert(Timer::follow(lead.timer, cx.cluster.time.clocks(), tip.revision));
         Ok(Serving {
             group,
             replica,
@@ -284,7 +285,7 @@ impl Serving<'_> {
             stored.push(match version {
                 None => Stored::Nothing,
                 Some((dot, mut version)) => {
-                    let jump = cx.cluster.jump_since(version.modified);
+                    let jump = cx.cluster.time.jump_since(version.modified);
                     let is_due = self.timer.end_of(&version, jump).is_some_and(|end| end <= now);
                     // An increment keeps the expiry, but has a timestamp of the present clock.
                     version.postpone(jump);
@@ -429,7 +430,7 @@ impl Groups {
             .check_not_sealed(cluster, &transaction.bucket)
             .map_err(|failure| later(&failure))?;
         if transaction.writes() {
-            cluster.check_time().map_err(failed)?;
+            check_time(cluster).map_err(failed)?;
         }
         if let Some(idempotency) = &mut transaction.idempotency {
             let left = deadline.saturating_duration_since(cluster.now());
@@ -437,9 +438,9 @@ impl Groups {
                 .lifetime
                 .max(left.min(SHORT_LIFETIME - AFTER_DEADLINE) + AFTER_DEADLINE);
         }
-        let has_room = !cluster.is_full() && held.has_majority(cluster, Stores::Values);
+        let has_room = !cluster.disks.is_full() && held.has_majority(cluster, Stores::Values);
         // A full disk that has fallen behind the log cannot help a new leader.
-        let refusal = |reason| match cluster.full_disks_of(cluster.owners_of_group(group)) {
+        let refusal = |reason| match full_disks_of(cluster, cluster.ring.owners_of_group(group)) {
             Some(full) if !has_room => later(format_args!("{reason}; it may wait for disk space: {full}")),
             _ => later(reason),
         };
@@ -460,7 +461,7 @@ impl Groups {
             .iter()
             .any(|write| write.version.is_some() && !write.bucket.is_internal());
         if has_values && !has_room {
-            let full = cluster.full_disks_of(cluster.owners_of_group(group));
+            let full = full_disks_of(cluster, cluster.ring.owners_of_group(group));
             return Err(full.map_or_else(|| later("the leader of the key has lost its majority"), failed));
         }
         cx.store.check_disk_space(cluster, Stores::Nothing).map_err(failed)?;
@@ -648,12 +649,13 @@ fn read_applied(cx: &mut Context<'_>, placement: Placement, bucket: &Bucket, key
 /// What this copy has. Without a majority nobody deletes expired values, so it hides those that any leader would have deleted by now.
 fn read_stale(cx: &mut Context<'_>, config: &BucketConfig, bucket: &Bucket, key: &Key) -> Told {
     let group = Group::of(config.placement, bucket, key);
-    if !cx.cluster.holds_group(group) || !cx.store.copy_of(group).is_complete() {
+    if !cx.cluster.ring.holds_group(group) || !cx.store.copy_of(group).is_complete() {
         return *later("the copies of the key that can be reached are not complete yet; try again");
     }
     let cluster = cx.cluster;
     let long_ago = |stamp| {
         cluster
+            .time
             .wall_millis_of(stamp)
             .saturating_sub(MAX_SKEW.as_millis() as u64)
     };

@@ -31,7 +31,7 @@ impl Held {
     /// Whether the voters that can be reached, and that can store this, are a majority.
     pub(super) fn has_majority(&self, cluster: &Cluster, stores: Stores) -> bool {
         let counts =
-            |member: Member| self.is_live(cluster, member) && cluster.has_disk_space(NodeId(member.node), stores);
+            |member: Member| self.is_live(cluster, member) && cluster.disks.has_room(NodeId(member.node), stores);
         self.replica.config().has_majority(counts)
     }
 
@@ -43,14 +43,17 @@ impl Held {
             self.replica.is_replaced(member)
         };
         // A node that was declared lost returns only with an empty directory.
-        cluster.is_reachable(node) && !cluster.is_lost(node) && cluster.is_holder_of_group(node, self.group) && !is_gone
+        cluster.is_reachable(node)
+            && !cluster.ring.is_lost(node)
+            && cluster.ring.is_holder_of_group(node, self.group)
+            && !is_gone
     }
 
     /// Whether it may campaign, and go on leading.
     fn may_lead(&self, cluster: &Cluster, store: &Store) -> bool {
         let is_needed = self.replica.config().voters.len() == 1;
-        cluster.holds_group(self.group)
-            && !cluster.is_lost(cluster.me())
+        cluster.ring.holds_group(self.group)
+            && !cluster.ring.is_lost(cluster.me())
             && self.replica.config().votes(self.replica.id())
             && (is_needed || !store.is_disk_stuck(cluster.now()))
             && self.has_majority(cluster, Stores::Nothing)
@@ -59,7 +62,7 @@ impl Held {
     /// The longest round trip to another voter.
     fn round_trip(&self, cluster: &Cluster) -> Duration {
         let members = self.replica.config().members().map(|member| NodeId(member.node));
-        let known = members.filter_map(|node| cluster.round_trips().to(node));
+        let known = members.filter_map(|node| cluster.round_trips.to(node));
         known.max().unwrap_or_default()
     }
 }
@@ -86,7 +89,7 @@ impl Groups {
             }
             // Followers do not talk to each other, so one may still know a peer by its former ID, and see no majority.
             if self.claims.leaderless.contains_key(group) {
-                let owners = cluster.owners_of_group(*group).iter();
+                let owners = cluster.ring.owners_of_group(*group).iter();
                 let peers = owners.filter(|owner| **owner != cluster.me() && cluster.is_reachable(**owner));
                 peers.for_each(|peer| held.replica.offer_to(peer.0));
             }
@@ -200,7 +203,7 @@ impl Groups {
         let successor =
             if self.is_leaving || !replica.config().stays(replica.id()) || !store.copy_of(group).is_complete() {
                 Successor::Any
-            } else if cluster.is_full() {
+            } else if cluster.disks.is_full() {
                 Successor::WithSpace
             } else {
                 Successor::Preferred
@@ -250,9 +253,9 @@ impl Groups {
                 held.election = None;
                 let is_wanted = match claim.successor {
                     Successor::Any => true,
-                    Successor::WithSpace => !cluster.is_full(),
+                    Successor::WithSpace => !cluster.disks.is_full(),
                     Successor::Preferred => {
-                        let is_settled = cluster.has_waited_for_peers() && !cluster.is_full();
+                        let is_settled = cluster.has_waited_for_peers() && !cluster.disks.is_full();
                         is_settled && rank(cluster, group, cluster.me()) < rank(cluster, group, *leader)
                     }
                 };
@@ -300,8 +303,11 @@ impl Held {
 
 /// The lower this is, the more the ring prefers a node as the leader: first its owners at `home`, then the others, each in their order.
 fn rank(cluster: &Cluster, group: Group, node: NodeId) -> usize {
-    let owners = cluster.owners_of_group(group);
-    let home = cluster.regions_of(group.placement).and_then(|regions| regions.home());
+    let owners = cluster.ring.owners_of_group(group);
+    let home = cluster
+        .ring
+        .regions_of(group.placement)
+        .and_then(|regions| regions.home());
     let place = owners
         .iter()
         .position(|owner| *owner == node)

@@ -355,7 +355,7 @@ impl Declarations {
         if self.is_deleted(bucket) && is_later && !keeps_shape {
             return (!self.undeletable.contains(bucket)).then_some(Asked::Removal);
         }
-        let defaults = || SharedSettings::from(&default_config(control.cluster.usual_placement()));
+        let defaults = || SharedSettings::from(&default_config(control.cluster.ring.usual_placement()));
         let wanted = theirs.unwrap_or_else(defaults);
         (own != Some(wanted)).then(|| Asked::Patch(patch_to(wanted)))
     }
@@ -398,10 +398,10 @@ fn has_own_settings(control: &Control<'_>, bucket: &Bucket) -> bool {
     let cluster = &*control.cluster;
     let (own, usual) = (
         control.catalog.bucket_config(cluster, bucket),
-        default_config(cluster.usual_placement()),
+        default_config(cluster.ring.usual_placement()),
     );
-    cluster.is_regional(own.placement)
-        || cluster.copies_of(own.placement) != cluster.replicas()
+    cluster.ring.is_regional(own.placement)
+        || cluster.ring.copies_of(own.placement) != cluster.ring.replicas()
         || (own.r, own.w) != (usual.r, usual.w)
 }
 

@@ -221,7 +221,9 @@ impl Runner {
     ///
     /// While a region is dark, that may be impossible. Then a majority in this region is enough, as it is for clients.
     pub(super) fn options(&self, cluster: &Cluster, catalog: &Catalog) -> Options {
-        let is_regional = cluster.is_regional(catalog.bucket_config(cluster, &self.link.bucket).placement);
+        let is_regional = cluster
+            .ring
+            .is_regional(catalog.bucket_config(cluster, &self.link.bucket).placement);
         let stays_local = is_regional && self.tries_region && cluster.members_if_all_reachable().is_none();
         let level = Some(if stays_local { Level::LocalQuorum } else { Level::Quorum });
         Options {

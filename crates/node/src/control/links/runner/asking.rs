@@ -203,7 +203,7 @@ impl Runner {
         };
         let question = Question {
             errand,
-            sent: tools.control.cluster.clocks(),
+            sent: tools.control.cluster.time.clocks(),
             is_bucket_empty: errand == Errand::Follow
                 && since.is_none()
                 && held.keys.is_empty()

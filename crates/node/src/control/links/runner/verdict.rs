@@ -6,6 +6,7 @@ use annulus_protocol::{LinkPosition, LinkProgress};
 
 use crate::catalog::Catalog;
 use crate::catalog::origins::is_strong_origin;
+use crate::cluster::token::open_feed_token;
 use crate::control::Control;
 use crate::control::links::runner::applying::has_value;
 use crate::control::links::runner::asking::Question;
@@ -181,7 +182,7 @@ fn misfit(control: &Control<'_>, progress: &LinkProgress, followed: &Followed) -
         .witnessed
         .as_ref()
         .filter(|_| progress.checks.lost_token.is_none())?;
-    let position = cluster.open_feed_token(bucket, witnessed).ok()?;
+    let position = open_feed_token(cluster, bucket, witnessed).ok()?;
     control.store.is_position_ahead_of_log(cluster, &position).then(|| {
         "this cluster was restored from an old backup: the source has writes that it has lost; nothing is merged, because that would delete \
          keys; run `annulus link verify` and, if keys differ, `annulus link repair` at the source, for its link from this bucket".to_owned()

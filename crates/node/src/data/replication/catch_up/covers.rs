@@ -125,7 +125,7 @@ impl CatchUp {
         let mut covers = Vec::new();
         for (peer, shared) in &self.shared.with {
             let shared = shared.get(&placement).into_iter().flatten().copied();
-            let mut served = shared.filter(|partition| cluster.owns(*partition)).peekable();
+            let mut served = shared.filter(|partition| cluster.ring.owns(*partition)).peekable();
             if served.peek().is_none() {
                 continue;
             }

@@ -48,7 +48,9 @@ impl CatchUp {
 
 /// The live owners in this region that come before this node. Empty if the partition's copies can live anywhere.
 fn fetchers_before_me(cluster: &Cluster, partition: PartitionId) -> Vec<NodeId> {
-    let topology = cluster.topology().filter(|_| cluster.is_regional(partition.placement));
+    let topology = cluster
+        .topology()
+        .filter(|_| cluster.ring.is_regional(partition.placement));
     let holders = topology.into_iter().flat_map(|topology| topology.holders(partition));
     let here = cluster.region_of(cluster.me());
     // Right after a restart, the others here may not be reachable yet.

@@ -44,7 +44,7 @@ impl CatchUp {
         let far = self
             .peers
             .get(&peer)
-            .filter(|_| cluster.distance_to(peer) == Distance::OtherRegion);
+            .filter(|_| cluster.ring.distance_to(peer) == Distance::OtherRegion);
         let most = far.map_or(MAX_PENDING, |co_owner| co_owner.window.size());
         // One request at a time still makes progress, even if clients alone keep the engine behind.
         let may_send_more = |pending: usize, replica: &Replica| pending < most && !replica.engine().is_behind();
@@ -122,7 +122,7 @@ impl CatchUp {
         // More than fit in a request, because some of them will be dropped or postponed.
         let due: Vec<PartitionId> = co_owner.flat_map(|peer| peer.wants.due(now, 4 * MAX_WANTS)).collect();
         let (mut selected, mut writes) = (Vec::new(), 0_u64);
-        let is_far = cluster.distance_to(peer) == Distance::OtherRegion;
+        let is_far = cluster.ring.distance_to(peer) == Distance::OtherRegion;
         let fitting = self.peers.get(&peer).and_then(|peer| peer.fitting);
         let most = fitting.filter(|_| !is_far).unwrap_or(MAX_WANTS);
         let gives_back = cluster.topology().is_some_and(Topology::gives_back);
@@ -131,7 +131,7 @@ impl CatchUp {
             let wanted = self.wanted(peer, partition);
             if !wanted.is_some_and(|wanted| wanted.is_streamed() || !wanted.clock.is_subset(clock)) {
                 self.on_fetched(cluster, store, peer, partition);
-            } else if gives_back && cluster.gains(partition) {
+            } else if gives_back && cluster.ring.gains(partition) {
                 // The change was cancelled. Copying more would only delay its end.
                 self.reschedule(peer, partition, now + RETRY);
             } else if store.unchecked_copies.is_withheld(cluster, peer, partition) {
@@ -200,7 +200,7 @@ impl CatchUp {
         };
         let sent = std::mem::take(&mut pending.partitions);
         let took = (cx.cluster.now() + REQUEST_TIMEOUT).saturating_duration_since(pending.deadline);
-        let delay = took.saturating_sub(cx.cluster.round_trips().to(from).unwrap_or_default());
+        let delay = took.saturating_sub(cx.cluster.round_trips.to(from).unwrap_or_default());
         co_owner.window.adapt(delay, co_owner.pending.len());
         let is_cut = |last: &Caught| matches!(last.part, CaughtPart::Streamed { until: Some(_), .. });
         co_owner.fitting = if caught.len() < sent.len() || caught.last().is_some_and(is_cut) {
@@ -236,7 +236,7 @@ impl CatchUp {
     fn take_part(&mut self, cx: &mut Context<'_>, from: NodeId, sent: &[u64; SUB_RANGES], caught: Caught) {
         let Caught { partition, part } = caught;
         let cluster = cx.cluster;
-        if !cluster.holds(partition) {
+        if !cluster.ring.holds(partition) {
             return;
         }
         // A group's log decides which of its reigns are closed, so this check does not apply.

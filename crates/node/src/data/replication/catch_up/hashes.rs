@@ -34,7 +34,7 @@ impl CatchUp {
         let cluster = cx.cluster;
         self.refresh_shared(cluster, cx.store);
         self.rounds += 1;
-        let is_waiting = cluster.is_ring_changing() || !cx.store.confirmation.is_complete();
+        let is_waiting = cluster.ring.is_changing() || !cx.store.confirmation.is_complete();
         let is_turn = |seconds| self.rounds <= FIRST_ROUNDS || self.rounds.is_multiple_of(seconds);
         let is_far_due = is_waiting || is_turn(FAR_SECONDS);
         let change = cluster.topology().and_then(Topology::change);
@@ -44,7 +44,7 @@ impl CatchUp {
         let may_spread = !is_whole_due && cx.store.clients.is_busy(cluster);
         let mut peers = cluster.reachable_peers();
         peers.retain(|peer| {
-            !cluster.is_quiet(*peer) && (is_far_due || cluster.distance_to(*peer) < Distance::OtherRegion)
+            !cluster.is_quiet(*peer) && (is_far_due || cluster.ring.distance_to(*peer) < Distance::OtherRegion)
         });
         for (index, &peer) in peers.iter().enumerate() {
             let shared = self.shared.with.get(&peer).into_iter().flat_map(BTreeMap::values);

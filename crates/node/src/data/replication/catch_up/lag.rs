@@ -100,7 +100,7 @@ fn lag_of<'a>(
     partition: PartitionId,
 ) -> &'a mut api::PartitionLag {
     partitions.entry(partition).or_insert_with(|| api::PartitionLag {
-        n: cluster.copies_of(partition.placement),
+        n: cluster.ring.copies_of(partition.placement),
         partition: partition.index,
         ..api::PartitionLag::default()
     })

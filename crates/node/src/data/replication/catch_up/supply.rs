@@ -58,8 +58,9 @@ impl CatchUp {
         if !self.answers.is_due(now, is_busy) || self.peers.values().all(|peer| peer.queue.is_empty()) {
             return;
         }
-        let can_answer =
-            |(peer, co_owner): (&NodeId, &CoOwner)| !co_owner.queue.is_empty() && !cluster.is_connection_full(*peer);
+        let can_answer = |(peer, co_owner): (&NodeId, &CoOwner)| {
+            !co_owner.queue.is_empty() && !cluster.full_connections.is_full(cluster.now(), *peer)
+        };
         if !self.peers.iter().any(can_answer) {
             return self.answers.rest(now, FULL_CONNECTION_PAUSE);
         }
@@ -73,7 +74,7 @@ impl CatchUp {
             let open = self
                 .peers
                 .iter_mut()
-                .filter(|(peer, _)| !cluster.is_connection_full(**peer));
+                .filter(|(peer, _)| !cluster.full_connections.is_full(cluster.now(), **peer));
             let Some((&from, co_owner)) = open.max_by_key(|(_, peer)| peer.queue.len()) else {
                 break;
             };
