@@ -16,7 +16,8 @@ use annulus_commands::logs;
 use annulus_commands::otlp::{self, Exporter, Resource};
 use annulus_config::{Config, ConfigError, Endpoint, memory_limit};
 use annulus_coordinator::Request;
-use annulus_http::{Limits, Telemetry};
+use annulus_gateway::{GateLimits, Gateway};
+use annulus_http::{Api, Limits, Telemetry};
 use annulus_membership::ClusterId;
 use annulus_node::Settings;
 use annulus_ring::NodeName;
@@ -244,12 +245,7 @@ impl<'a> Server<'a> {
         let (stop, stopping) = watch::channel(false);
         let (scrapes, asked) = mpsc::unbounded_channel();
         tokio::task::spawn_local(Rc::clone(&self.gauges).answer(asked));
-        let service = Service::new(
-            &self.clients,
-            scrapes,
-            Arc::clone(&self.security),
-            Arc::clone(&self.telemetry),
-        );
+        let service = Service::new(&self.clients, scrapes);
         let own_token = self.security.own_token().cloned();
         tokio::task::spawn_local(service.clone().watch());
         let security = Arc::clone(&self.security);
@@ -266,13 +262,10 @@ impl<'a> Server<'a> {
                 tracing::error!("cannot start to copy buckets to Kafka: {error}; correct this, and restart the node");
             }
         });
-        let http = tokio::task::spawn_local(serve_clients(
-            listener,
-            service.clone(),
-            limits(self.config),
-            self.config.http_threads.unwrap_or_else(http_threads),
-            draining,
-        ));
+        let gateway = Gateway::new(service.clone(), Arc::clone(&self.security), gate_limits(self.config));
+        let api = Api::new(gateway, limits(self.config), Arc::clone(&self.telemetry));
+        let threads = self.config.http_threads.unwrap_or_else(http_threads);
+        let http = tokio::task::spawn_local(serve_clients(listener, api, threads, draining));
         let until_stopped = async {
             let why = signals.stop().await;
             tokio::select! {
@@ -498,17 +491,11 @@ impl<'a> Server<'a> {
 }
 
 /// Serves clients until `draining` is raised, and returns when all their connections are closed.
-async fn serve_clients(
-    listener: TcpListener,
-    service: Service,
-    limits: Limits,
-    threads: usize,
-    draining: watch::Receiver<bool>,
-) {
+async fn serve_clients(listener: TcpListener, api: Api, threads: usize, draining: watch::Receiver<bool>) {
     let Some(threads) = NonZeroUsize::new(threads) else {
-        return annulus_http::serve(listener, Rc::new(service), limits, raised(draining)).await;
+        return annulus_http::serve(listener, api, raised(draining)).await;
     };
-    if let Err(error) = annulus_http::serve_on_threads(listener, service, limits, threads, raised(draining)).await {
+    if let Err(error) = annulus_http::serve_on_threads(listener, api, threads, raised(draining)).await {
         tracing::error!("cannot start the threads that serve clients: {error}");
         std::process::exit(1);
     }
@@ -561,7 +548,7 @@ fn settings(config: &Config, http: String, peer: String) -> Settings {
         min_free_bytes: config.min_free_bytes.0,
         hint_bytes_per_peer: config.hint_bytes_per_peer.0,
         max_log_entries: config.max_log_entries,
-        max_read_bytes: limits(config).max_inflight_bytes.saturating_mul(2),
+        max_read_bytes: gate_limits(config).max_inflight_bytes.saturating_mul(2),
         history_bytes: config.change_history.0,
         link_delete_lifetime: config.link_delete_lifetime.0,
         hint_lifetime: config.hint_lifetime.0,
@@ -603,16 +590,21 @@ fn copying(config: &Config) -> Copying {
     )
 }
 
-fn limits(config: &Config) -> Limits {
+fn gate_limits(config: &Config) -> GateLimits {
     let bytes = |size: annulus_config::Size| usize::try_from(size.0).unwrap_or(usize::MAX);
-    Limits {
+    GateLimits {
         max_value_bytes: bytes(config.max_value_bytes),
-        request_timeout: config.request_timeout.0,
-        idle_timeout: config.idle_timeout.0,
         max_connections: config.max_connections,
-        files: Files::of_process().clients,
         max_inflight_bytes: bytes(config.max_inflight_bytes),
         max_inflight_requests: config.max_inflight_requests,
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    Limits {
+        request_timeout: config.request_timeout.0,
+        idle_timeout: config.idle_timeout.0,
+        files: Files::of_process().clients,
         sites: config.sites().expect("`Config::check` has refused invalid origins"),
         ..Limits::default()
     }

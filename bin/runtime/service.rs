@@ -1,4 +1,4 @@
-//! Passes the requests of HTTP clients to the node. Each request gets exactly one answer, even if the node is not running.
+//! Passes the requests of clients to the node. Each request gets exactly one answer, even if the node is not running.
 //!
 //! Clients may be served on another thread than the node. The two share only the [`RequestQueue`].
 
@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use annulus_coordinator::{Failure, Outcome, Reply, Request};
-use annulus_http::Telemetry;
 use annulus_node::{ClientId, Input};
-use annulus_security::Security;
 use foldhash::HashMap;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -136,34 +134,31 @@ impl Clients {
     }
 }
 
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.close("the node is stopping");
+    }
+}
+
 /// A request for the text of `/metrics`.
 pub(crate) type Scrape = oneshot::Sender<String>;
 
-/// The service behind the HTTP server.
+/// The service behind the gateway.
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     queue: Arc<RequestQueue>,
     admission: Admission,
     health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
-    security: Arc<Security>,
-    telemetry: Arc<Telemetry>,
 }
 
 impl Service {
-    pub(crate) fn new(
-        clients: &Clients,
-        scrapes: mpsc::UnboundedSender<Scrape>,
-        security: Arc<Security>,
-        telemetry: Arc<Telemetry>,
-    ) -> Service {
+    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>) -> Service {
         Service {
             queue: Arc::clone(&clients.queue),
             admission: Admission::new(Instant::now()),
             health: Arc::default(),
             scrapes,
-            security,
-            telemetry,
         }
     }
 
@@ -183,8 +178,8 @@ impl Service {
     }
 
     /// Passes a request to the node and waits for its answer.
-    pub(crate) fn ask(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        reply_of(request.policy().writes, self.queue(request))
+    pub(crate) async fn ask(&self, request: Request) -> Reply {
+        self.queue(request).await.expect("each request gets an answer")
     }
 
     fn queue(&self, request: Request) -> oneshot::Receiver<Reply> {
@@ -216,20 +211,14 @@ fn refused(failure: Failure) -> oneshot::Receiver<Reply> {
     answered
 }
 
-async fn reply_of(writes: bool, answered: oneshot::Receiver<Reply>) -> Reply {
-    answered
-        .await
-        .unwrap_or_else(|_| Err(closed(writes, "the node is stopping")))
-}
-
-impl annulus_http::Service for Service {
-    fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
+impl annulus_gateway::Service for Service {
+    fn call(&self, request: Request) -> oneshot::Receiver<Reply> {
         if matches!(request, Request::Ready)
             && let Err(failure) = self.health.check()
         {
-            return reply_of(false, refused(failure));
+            return refused(failure);
         }
-        reply_of(request.policy().writes, self.queue(request))
+        self.queue(request)
     }
 
     fn is_leaving(&self) -> bool {
@@ -245,18 +234,10 @@ impl annulus_http::Service for Service {
         self.admission.refuse().mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn metrics(&self) -> impl Future<Output = String> + 'static {
+    fn metrics(&self) -> oneshot::Receiver<String> {
         let (text, rendered) = oneshot::channel();
         let _ = self.scrapes.send(text);
-        async move { rendered.await.unwrap_or_default() }
-    }
-
-    fn security(&self) -> Arc<Security> {
-        Arc::clone(&self.security)
-    }
-
-    fn telemetry(&self) -> Arc<Telemetry> {
-        Arc::clone(&self.telemetry)
+        rendered
     }
 }
 
@@ -269,7 +250,7 @@ mod tests {
 
     fn start() -> (Clients, Service) {
         let clients = Clients::new("opening");
-        let service = Service::new(&clients, mpsc::unbounded_channel().0, Arc::default(), Arc::default());
+        let service = Service::new(&clients, mpsc::unbounded_channel().0);
         (clients, service)
     }
 
@@ -373,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_write_whose_node_vanishes_has_an_unknown_outcome() {
-        use annulus_http::Service as _;
+        use annulus_gateway::Service as _;
         let (clients, service) = start();
         clients.open();
         let (written, read) = (service.call(write()), service.call(Request::Ready));
@@ -381,12 +362,12 @@ mod tests {
         drop(clients);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         assert!(matches!(
-            runtime.block_on(written),
+            runtime.block_on(written).unwrap(),
             Err(Failure::TimedOut {
                 outcome: Outcome::Unknown,
                 ..
             })
         ));
-        assert!(matches!(runtime.block_on(read), Err(Failure::NotReady { .. })));
+        assert!(matches!(runtime.block_on(read).unwrap(), Err(Failure::NotReady { .. })));
     }
 }

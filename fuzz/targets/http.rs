@@ -1,15 +1,17 @@
 //! Whatever a client sends, the HTTP server does not panic, and closes the connection after the client has closed its side.
 #![no_main]
 
-use std::{future, net::SocketAddr, rc::Rc, time::Duration};
+use std::{future, net::SocketAddr, sync::Arc, time::Duration};
 
 use annulus_coordinator::{Failure, Reply, Request};
-use annulus_http::{Limits, Service, serve};
+use annulus_gateway::{GateLimits, Gateway, Service};
+use annulus_http::{Api, Limits, serve};
 use libfuzzer_sys::fuzz_target;
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpListener, TcpStream},
     runtime::{Builder, Runtime},
+    sync::oneshot,
     task::LocalSet,
 };
 
@@ -17,20 +19,10 @@ use tokio::{
 struct NotReady;
 
 impl Service for NotReady {
-    fn call(&self, _: Request) -> impl Future<Output = Reply> + 'static {
-        future::ready(Err(Failure::NotReady { reason: String::new() }))
-    }
-
-    fn is_overloaded(&self) -> bool {
-        false
-    }
-
-    fn refuse(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn metrics(&self) -> impl Future<Output = String> + 'static {
-        future::ready(String::new())
+    fn call(&self, _: Request) -> oneshot::Receiver<Reply> {
+        let (answer, answered) = oneshot::channel();
+        let _ = answer.send(Err(Failure::NotReady { reason: String::new() }));
+        answered
     }
 }
 
@@ -41,7 +33,9 @@ fn start() -> (LocalSet, Runtime, SocketAddr) {
     );
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
-    tasks.spawn_local(serve(listener, Rc::new(NotReady), Limits::default(), future::pending()));
+    let gateway = Gateway::new(NotReady, Arc::default(), GateLimits::default());
+    let api = Api::new(gateway, Limits::default(), Arc::default());
+    tasks.spawn_local(serve(listener, api, future::pending()));
     (tasks, runtime, address)
 }
 

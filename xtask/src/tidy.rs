@@ -6,7 +6,7 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 /// The allowed dependencies of each crate within this workspace.
-const MAY_USE: [(&str, &[&str]); 26] = [
+const MAY_USE: [(&str, &[&str]); 27] = [
     ("api", &[]),
     ("consensus", &["causality", "mutants"]),
     ("mutants", &[]),
@@ -55,12 +55,25 @@ const MAY_USE: [(&str, &[&str]); 26] = [
     ),
     ("security", &["api", "ring", "coordinator", "metrics", "pem"]),
     (
+        "gateway",
+        &["api", "causality", "ring", "coordinator", "metrics", "security"],
+    ),
+    (
         "http",
-        &["api", "causality", "ring", "coordinator", "metrics", "security", "time"],
+        &[
+            "api",
+            "causality",
+            "ring",
+            "coordinator",
+            "gateway",
+            "metrics",
+            "security",
+            "time",
+        ],
     ),
     ("backup", &["causality", "ring", "coordinator", "mutants"]),
     ("client", &["api", "pem"]),
-    ("config", &["commands", "http", "node", "ring", "security"]),
+    ("config", &["commands", "gateway", "http", "node", "ring", "security"]),
     ("connect", &["client", "pem", "time"]),
     (
         "commands",

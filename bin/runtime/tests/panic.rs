@@ -65,12 +65,7 @@ async fn read_with_a_bug(directory: &RefCell<DataDirectory>) {
         telemetry: Arc::default(),
         clock: Clock::start(),
     };
-    let service = Service::new(
-        &incarnation.clients,
-        mpsc::unbounded_channel().0,
-        Arc::default(),
-        Arc::default(),
-    );
+    let service = Service::new(&incarnation.clients, mpsc::unbounded_channel().0);
     let has_bug = Arc::default();
     let engine = Box::new(Buggy(MemoryEngine::new(), Arc::clone(&has_bug)));
     let client = async {

@@ -18,6 +18,7 @@ use annulus_commands::kafka::{Sasl, Schema};
 use annulus_commands::logs::{self, LogFormat};
 use annulus_commands::otlp::OtlpEndpoint;
 use annulus_commands::units::LARGEST_VALUE_BYTES;
+use annulus_gateway::GateLimits;
 use annulus_http::{Limits, Sites};
 use annulus_node::Settings;
 use annulus_ring::{Capacity, MAX_REPLICAS, MachineName, NodeName, Partitions};
@@ -218,7 +219,7 @@ options! {
         timeout: Span = Span(node().timeout),
         /// Maximum size of a value
         #[arg(value_name = "SIZE")]
-        max_value_bytes: Size = Size(Limits::default().max_value_bytes as u64),
+        max_value_bytes: Size = Size(GateLimits::default().max_value_bytes as u64),
         /// Close a connection if the headers of a request take longer than this, or if its body or response stalls for this long
         #[arg(value_name = "TIME")]
         request_timeout: Span = Span(Limits::default().request_timeout),
@@ -230,13 +231,13 @@ options! {
         allow_origins: Texts = "",
         /// Maximum number of client connections
         #[arg(value_name = "COUNT", value_parser = parse_positive)]
-        max_connections: usize = Limits::default().max_connections,
+        max_connections: usize = GateLimits::default().max_connections,
         /// Maximum number of requests in progress; further requests are answered with 429
         #[arg(value_name = "COUNT", value_parser = parse_positive)]
-        max_inflight_requests: usize = Limits::default().max_inflight_requests,
+        max_inflight_requests: usize = GateLimits::default().max_inflight_requests,
         /// Maximum size of all request bodies in progress; further requests are answered with 429
         #[arg(value_name = "SIZE")]
-        max_inflight_bytes: Size = Size(Limits::default().max_inflight_bytes as u64),
+        max_inflight_bytes: Size = Size(GateLimits::default().max_inflight_bytes as u64),
         /// With less free disk space than this, store no new values; other owners of the keys store them
         #[arg(value_name = "SIZE")]
         min_free_bytes: Size = Size(node().min_free_bytes),

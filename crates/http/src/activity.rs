@@ -86,9 +86,9 @@ pub(crate) struct Activity {
     phase_bytes: Cell<u64>,
     blocked_since: Cell<Option<u32>>,
     /// Bytes read that are not counted for an account yet.
-    received: Cell<u64>,
+    pub(crate) received: Cell<u64>,
     /// Likewise, bytes written.
-    sent: Cell<u64>,
+    pub(crate) sent: Cell<u64>,
     /// When the connection was opened, as long as it must show credentials and has not.
     stranger_since: Cell<Option<u32>>,
     read_ahead: Cell<bool>,
@@ -154,14 +154,6 @@ impl Activity {
         self.last_read.set(self.clock.get());
         self.phase_bytes.set(self.phase_bytes.get() + bytes.len() as u64);
         self.received.update(|count| count + bytes.len() as u64);
-    }
-
-    pub(crate) fn take_received(&self) -> u64 {
-        self.received.take()
-    }
-
-    pub(crate) fn take_sent(&self) -> u64 {
-        self.sent.take()
     }
 
     pub(crate) fn note_stranger(&self) {

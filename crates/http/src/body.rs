@@ -3,19 +3,20 @@
 use std::{
     pin::Pin,
     rc::Rc,
-    sync::Arc,
     task::{Context, Poll, ready},
 };
 
+use annulus_gateway::{Gate, Held};
 use bytes::Bytes;
 use http_body::Body as _;
 use hyper::body::Incoming;
 
 use crate::{
     activity::{Activity, Phase},
-    gate::{Gate, Held},
-    limits::READ_BUFFER_BYTES,
-    problem::{MALFORMED_REQUEST, OVERLOADED, Problem, VALUE_TOO_LARGE},
+    limits::{MAX_DECLARATION_BYTES, READ_BUFFER_BYTES},
+    problem::{MALFORMED_REQUEST, Problem, VALUE_TOO_LARGE},
+    state::Connection,
+    text,
 };
 
 /// The body of a request. If it is dropped before it was read to the end, the connection closes after the response.
@@ -39,7 +40,7 @@ impl RequestBody {
     ///
     /// Fails with `413` if the body is longer than `limit`, and with `429` if the memory for bodies is used up. A
     /// declared length is checked first, so a client that waits for `100 Continue` need not send the body.
-    pub(crate) async fn read(mut self, limit: usize, gate: &Arc<Gate>) -> Result<(Bytes, Held), Problem> {
+    pub(crate) async fn read(mut self, limit: usize, gate: &Gate) -> Result<(Bytes, Held), Problem> {
         let declared = self
             .incoming
             .size_hint()
@@ -48,9 +49,7 @@ impl RequestBody {
         if declared.is_some_and(|length| length > limit) {
             return Err(too_large(limit));
         }
-        // The memory is reserved as the body arrives. Otherwise clients that send nothing could use up all of it.
-        let has_room = gate.has_room(declared.unwrap_or(0));
-        let mut held = gate.hold(0).filter(|_| has_room).ok_or_else(no_room)?;
+        let mut held = gate.body(declared.unwrap_or(0))?;
         if self.ended {
             return Ok((Bytes::new(), held));
         }
@@ -60,9 +59,7 @@ impl RequestBody {
             if value.len() + data.len() > limit {
                 return Err(too_large(limit));
             }
-            if !held.grow(data.len()) {
-                return Err(no_room());
-            }
+            held.grow(data.len())?;
             if value.is_empty() {
                 value.reserve_exact(declared.unwrap_or(data.len()));
             }
@@ -72,6 +69,14 @@ impl RequestBody {
         }
         self.activity.enter(Phase::Working);
         Ok((value.into(), held))
+    }
+
+    /// Reads the JSON body of a request that is not about keys, and notes it for the audit log.
+    pub(crate) async fn document(self, connection: &Connection) -> Result<Bytes, Problem> {
+        let (body, _held) = self.read(MAX_DECLARATION_BYTES, connection.gate()).await?;
+        let document = body.slice_ref(text::json(&body)?);
+        connection.note_document(document.clone());
+        Ok(document)
     }
 
     /// Reads and discards a short body, so that the connection can stay open after the response. A new connection would cost the
@@ -119,10 +124,4 @@ fn too_large(limit: usize) -> Problem {
     VALUE_TOO_LARGE
         .because(format!("the body is longer than {limit} bytes"))
         .fact("limit", limit)
-}
-
-pub(crate) fn no_room() -> Problem {
-    OVERLOADED
-        .because("the node's memory for request bodies is used up; nothing was done, so retry")
-        .fact("outcome", "none")
 }

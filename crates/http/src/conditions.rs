@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use annulus_causality::{Version, revision_of};
 use annulus_coordinator::Condition;
+use annulus_gateway::{WriteCondition, modified};
 use http::{HeaderMap, HeaderName, header};
 
 use crate::{
@@ -49,12 +50,6 @@ impl Selected {
             modified: modified(versions),
         }
     }
-}
-
-/// When the latest of these was written, in seconds since 1970, like `Last-Modified`.
-pub(crate) fn modified(versions: &[Version]) -> u64 {
-    let times = versions.iter().map(|version| version.modified.millis / 1000);
-    times.max().unwrap_or_default()
 }
 
 impl Tags {
@@ -137,15 +132,6 @@ fn parse_own(opaque: &str) -> Option<(u128, Form)> {
         .then(|| u128::from_str_radix(digits, 16).ok())
         .flatten()
         .map(|value| (value, form))
-}
-
-/// When to do a PUT or DELETE.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum WriteCondition {
-    /// As the node decides.
-    Node(Option<Condition>),
-    /// If the key was not written after this second since 1970.
-    UnmodifiedSince(u64),
 }
 
 /// `412` with the key's current entity tag. Says why, if no key can meet the condition.

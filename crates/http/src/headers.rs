@@ -1,6 +1,6 @@
 //! Parses the headers of requests about keys, except for [conditions](crate::conditions).
 
-use annulus_coordinator::{KeyRequest, Request};
+use annulus_gateway::Session;
 use http::{HeaderMap, HeaderName, header};
 
 use crate::{
@@ -14,41 +14,22 @@ use crate::{
 };
 
 /// The `Annulus-Session` header of a request.
-#[derive(Clone)]
-pub(crate) enum Session {
-    No,
-    New,
-    Token(String),
+pub(crate) fn session(headers: &HeaderMap) -> Result<Session, Problem> {
+    Ok(match token(headers, &response::SESSION, INVALID_SESSION)? {
+        None => Session::No,
+        Some(token) if token == "new" => Session::New,
+        Some(token) => Session::Token(token),
+    })
 }
 
-impl Session {
-    pub(crate) fn of(headers: &HeaderMap) -> Result<Session, Problem> {
-        let token = token(headers, &response::SESSION, INVALID_SESSION)?;
-        Ok(match token {
-            None => Session::No,
-            Some(token) if token == "new" => Session::New,
-            Some(token) => Session::Token(token),
-        })
-    }
-
-    /// Returns the header as it came. Strong buckets need no sessions.
-    pub(crate) fn echo(self, headers: &mut HeaderMap) {
-        let token = match self {
-            Session::No => return,
-            Session::New => "new".to_owned(),
-            Session::Token(token) => token,
-        };
-        headers.insert(response::SESSION, response::token(token));
-    }
-
-    pub(crate) fn with(self, request: KeyRequest) -> Request {
-        let token = match self {
-            Session::No => return Request::Key(request),
-            Session::New => None,
-            Session::Token(token) => Some(token),
-        };
-        Request::InSession { token, request }
-    }
+/// Returns `Annulus-Session` as it came. Strong buckets need no sessions.
+pub(crate) fn echo(session: Session, headers: &mut HeaderMap) {
+    let token = match session {
+        Session::No => return,
+        Session::New => "new".to_owned(),
+        Session::Token(token) => token,
+    };
+    headers.insert(response::SESSION, response::token(token));
 }
 
 /// Refuses `Annulus-Session` on routes that cannot keep a session's guarantees.

@@ -13,8 +13,7 @@ use crate::{
     percent::decode_query,
     problem::{INVALID_HEADER, Problem},
     response::META_PREFIX,
-    routes::buckets,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -59,12 +58,8 @@ impl Keyed {
     }
 
     /// An eventual bucket would do a repeated request twice, so it refuses a client that relies on the key.
-    pub(crate) async fn check_bucket<S: Service>(
-        &self,
-        connection: &Rc<Connection<S>>,
-        bucket: &Bucket,
-    ) -> Result<(), Problem> {
-        if self.is_tentative || buckets::is_strong(connection, bucket).await? {
+    pub(crate) async fn check_bucket(&self, connection: &Rc<Connection>, bucket: &Bucket) -> Result<(), Problem> {
+        if self.is_tentative || connection.is_strong(bucket).await? {
             return Ok(());
         }
         let detail = format!(
@@ -75,20 +70,18 @@ impl Keyed {
     }
 
     /// Adds the rest of the request. A batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
-    pub(crate) async fn complete<S: Service>(
+    pub(crate) async fn complete(
         self,
-        connection: &Rc<Connection<S>>,
+        connection: &Rc<Connection>,
         (bucket, key): (&Bucket, &[u8]),
         body: &[u8],
     ) -> Result<Option<Box<Idempotency>>, Problem> {
         self.check_bucket(connection, bucket).await?;
         let (given, lifetime) = match self.given {
             Ok(given) => given,
-            Err(problem) if buckets::is_strong(connection, bucket).await? => return Err(problem),
+            Err(problem) if connection.is_strong(bucket).await? => return Err(problem),
             Err(_) => return Ok(None),
         };
-        let identity = connection.identify()?;
-        let account = identity.account().map(|account| account.name.as_str());
         let parts = [
             self.head,
             xxh3_128(bucket.as_str().as_bytes()),
@@ -96,7 +89,7 @@ impl Keyed {
             xxh3_128(body),
         ];
         Ok(Some(Box::new(Idempotency {
-            key: annulus_security::hash_idempotency_key(account, &given),
+            key: connection.hash_idempotency_key(&given)?,
             request: xxh3_128(parts.map(u128::to_le_bytes).as_flattened()),
             lifetime,
         })))

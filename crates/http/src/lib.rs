@@ -1,19 +1,15 @@
 //! The public HTTP API of a node, built on hyper.
 //!
-//! This crate checks everything that a client sends before using it, and [`Limits`] bounds the memory and connections
-//! that clients can take up. It makes no decisions about data: it turns an HTTP request into an
-//! [`annulus_coordinator::Request`], and the node's reply into a status, headers and a body.
+//! This crate checks everything that a client sends before using it. It makes no decisions about data or rights: it turns an HTTP request into
+//! an [`annulus_coordinator::Request`], asks the [gateway](annulus_gateway), and turns the reply into a status, headers and a body.
 //!
 //! Each connection stays on one thread. With [`serve`] all of them are on the thread that calls it.
 
-mod account_usage;
 mod activity;
 mod body;
-mod caller;
 mod conditions;
 mod connection;
 mod expiry;
-mod gate;
 mod headers;
 mod idempotency;
 mod limits;
@@ -24,7 +20,6 @@ mod parameters;
 mod percent;
 mod problem;
 mod range;
-mod read_turns;
 mod recent_bytes;
 pub mod recording;
 mod request_head;
@@ -44,6 +39,6 @@ mod write_headers;
 pub use limits::Limits;
 pub use server::{serve, serve_on_threads};
 pub use sites::Sites;
-pub use state::Service;
+pub use state::Api;
 pub use telemetry::{Finished, Telemetry};
 pub use trace::TraceParent;

@@ -1,29 +1,20 @@
-//! The limits of the HTTP server: on what clients may send, and on the memory and connections that they may take up.
+//! The limits of the HTTP server: on what clients may send, and on how long they may take.
 
 use std::time::Duration;
 
 use crate::sites::Sites;
 
-/// The configurable limits of a node for its clients.
+/// The configurable limits of the HTTP server. Those of all listeners are in [`annulus_gateway::GateLimits`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest value, in bytes. A larger one gets `413`.
-    pub max_value_bytes: usize,
     /// A connection is closed if its request makes no progress, or its response is not read, for this long.
     pub request_timeout: Duration,
     /// A connection without a request is closed after this time.
     pub idle_timeout: Duration,
     /// Largest request line and headers together, in bytes. Larger ones get `431`.
     pub max_header_bytes: usize,
-    /// Most open connections. Further ones get `503` and are closed.
-    pub max_connections: usize,
     /// A connection must have a lower file descriptor than this. The others are for the storage engine and for peers.
     pub files: usize,
-    /// Most memory for the request bodies of all connections, in bytes. A request that would exceed it gets `429`. The pages of change feeds may
-    /// use as much again, and so may the values that are being read.
-    pub max_inflight_bytes: usize,
-    /// Most requests in progress on all connections. Further ones get `429`.
-    pub max_inflight_requests: usize,
     /// The web pages that may use the node.
     pub sites: Sites,
 }
@@ -31,33 +22,14 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_value_bytes: 1 << 20,
             request_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(75),
             max_header_bytes: 64 << 10,
-            max_connections: 20_000,
             files: usize::MAX,
-            max_inflight_bytes: 256 << 20,
-            max_inflight_requests: 8192,
             sites: Sites::default(),
         }
     }
 }
-
-impl Limits {
-    /// Most requests that wait for changes. Further ones get `429`. Half of the connections remain for other requests.
-    pub(crate) fn max_feeds(&self) -> usize {
-        self.max_connections.div_ceil(2)
-    }
-
-    /// Most connections of one thread that may stay open without having shown credentials.
-    pub(crate) fn max_strangers(&self) -> usize {
-        self.max_connections.min(self.files).div_ceil(8)
-    }
-}
-
-/// Usual size of a full page of changes, in bytes.
-pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// Longest path and query, in bytes. There is room for a key, a prefix and a page token of 1024 escaped bytes each.
 pub(crate) const MAX_URI_BYTES: usize = 16 << 10;

@@ -8,7 +8,7 @@ use std::{
 use annulus_coordinator::Load;
 use annulus_metrics::Text;
 
-use crate::{activity::Overdue, gate::Gate, problem::Problem};
+use crate::{activity::Overdue, problem::Problem};
 
 /// The `route` label of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,18 +177,10 @@ impl Metrics {
     }
 
     /// All metrics as Prometheus text.
-    pub(crate) fn render(&self, gate: &Gate) -> String {
+    pub(crate) fn render(&self) -> String {
         let mut text = Text::default();
         self.render_requests(&mut text);
         self.render_durations(&mut text);
-        text.gauge("http_connections", "Open connections.")
-            .value(gate.connections());
-        text.gauge("http_requests_in_progress", "Requests in progress.")
-            .value(gate.requests());
-        text.gauge("http_feeds", "Requests that wait for changes, and streams of changes.")
-            .value(gate.feeds());
-        text.gauge("http_feed_bytes", "Bytes of changes that readers have not taken yet.")
-            .value(gate.page_bytes());
         text.counter("http_feed_events_total", "Events sent to readers of change feeds.")
             .value(self.feed_events.load(Relaxed));
         text.counter(
@@ -215,8 +207,6 @@ impl Metrics {
         .value(self.slow.load(Relaxed));
         text.counter("traces_dropped_total", "Traces that did not reach --otlp-endpoint.")
             .value(self.traces_dropped.load(Relaxed));
-        text.gauge("http_body_bytes", "Bytes of request bodies in memory.")
-            .value(gate.bytes());
         text.counter("http_accepted_total", "Connections accepted.")
             .value(self.accepted.load(Relaxed));
         text.counter("http_refused_total", "Connections refused because too many were open.")

@@ -7,10 +7,11 @@ use annulus_causality::Provenance;
 use annulus_coordinator::{Durability, Level, LevelError, Mode, Options};
 
 use crate::{
-    expiry::Expiry,
+    expiry,
     percent::{BadEscape, decode_query},
     problem::{INVALID_PARAMETER, Problem, UNKNOWN_PARAMETER},
 };
+use annulus_gateway::Expiry;
 
 /// The range of `?timeout=`.
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(5 * 60);
@@ -148,7 +149,7 @@ pub(crate) fn put_options(query: Option<&str>) -> Result<(Options, Option<Expiry
 fn expiry(ttl: Given<'_>, expires: Given<'_>) -> Result<Option<Expiry>, Problem> {
     let ttl = ttl.as_deref().map(|value| text("ttl", value)).transpose()?;
     let expires = expires.as_deref().map(|value| text("expires", value)).transpose()?;
-    Expiry::parse(ttl.as_deref(), expires.as_deref())
+    expiry::parse(ttl.as_deref(), expires.as_deref())
 }
 
 /// Whether a POST of a key asks for this operation.

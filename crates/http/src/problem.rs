@@ -9,6 +9,7 @@ use std::{
 };
 
 use annulus_coordinator::{Failure, Outcome};
+use annulus_gateway::Refusal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
@@ -168,11 +169,7 @@ impl Problem {
 
     /// Whether the node had too much to do. A refusal because of an account's limits is none.
     pub(crate) fn is_overload(&self) -> bool {
-        self.is(OVERLOADED)
-    }
-
-    pub(crate) fn is(&self, kind: Kind) -> bool {
-        self.kind.slug == kind.slug
+        self.kind.slug == OVERLOADED.slug
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -267,6 +264,58 @@ impl Serialize for Problem {
 
 pub(crate) fn not_ready(detail: String, reason: String) -> Problem {
     NOT_READY.because(detail).fact("reason", reason).outcome(Outcome::None)
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let of_credentials = refusal.of_credentials().unwrap_or_default();
+        let problem = match refusal {
+            Refusal::Failed(failure) => return failure.into(),
+            Refusal::Unexpected => return unexpected(),
+            Refusal::SeveralCredentials => {
+                return INVALID_HEADER.because(of_credentials).fact("header", "authorization");
+            }
+            Refusal::KeptWriting(outcome) => {
+                return DEADLINE_PASSED
+                    .because("others kept writing this key; retry")
+                    .outcome(outcome);
+            }
+            Refusal::NotServing => {
+                return NOT_READY.because("this node does not serve; the reason is told only to clients that it knows");
+            }
+            Refusal::TlsRequired => TLS_REQUIRED.because(of_credentials),
+            Refusal::Overloaded(pause) => OVERLOADED
+                .because("too many requests are in progress; nothing was done, so retry")
+                .retry_after(pause),
+            Refusal::TooManyFeeds(limit) => {
+                let detail = format!(
+                    "{limit} requests wait for changes on this node, which is the most that it allows; nothing was done, so close some \
+                     or use another node"
+                );
+                OVERLOADED.because(detail).fact("limit", limit)
+            }
+            Refusal::AccountLimit {
+                name,
+                limit,
+                what,
+                wait,
+            } => ACCOUNT_LIMIT
+                .because(format!(
+                    "account {name} may have {limit} {what} at each node; nothing was done"
+                ))
+                .fact("limit", limit.get())
+                .retry_after(wait),
+            Refusal::CertificateInUse => CERTIFICATE_IN_USE.because(
+                "this node uses that certificate; give the node a new one first, or send the request to another node",
+            ),
+        };
+        problem.outcome(Outcome::None)
+    }
+}
+
+/// The node's answer does not match the request. This is a bug, but the client still gets a response.
+pub(crate) fn unexpected() -> Problem {
+    UNEXPECTED_ANSWER.because("the node's answer does not match the request; this is a bug, please report it")
 }
 
 impl From<Failure> for Problem {

@@ -1,37 +1,32 @@
 //! Passes each request to its route, and refuses requests while the node is overloaded.
 
-use std::{
-    rc::Rc,
-    time::{Duration, Instant},
-};
+use std::{rc::Rc, time::Instant};
 
 use annulus_api::routes::{Kind, Resource, Verb};
-use http::{HeaderMap, HeaderValue, Version, header, request::Parts};
+use annulus_gateway::{Entered, Purpose, Refusal, Shown};
+use annulus_security::Token;
+use http::{HeaderMap, HeaderValue, StatusCode, Version, header, request::Parts};
 use hyper::body::Incoming;
 
 use crate::{
     activity::Phase,
     body::RequestBody,
-    gate::Entered,
-    metrics::Route,
-    metrics::increment,
-    problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
+    lookup::Lookup as _,
+    metrics::{Route, increment},
+    problem::{Handled, INVALID_HEADER, Problem},
     request_head,
     response::{Body, CONTEXT, META_PREFIX, Response, SESSION},
     routes::{admin, backup, batch, change, feed, follow, kv, list, operations},
-    state::{Connection, Service},
+    state::Connection,
     target::{Named, Target, refuse_dots, verb_of},
     write_headers,
 };
 
-/// After a refusal, nothing more is read from the client for this time at most. It is shorter than the timeouts of most clients.
-pub(crate) const LONGEST_SILENCE: Duration = Duration::from_secs(2);
+/// The audit log shows at most this much of a path.
+const SHOWN_BYTES: usize = 200;
 
 /// Answers one request. Every error becomes a problem document.
-pub(crate) async fn answer<S: Service>(
-    connection: Rc<Connection<S>>,
-    request: http::Request<Incoming>,
-) -> Result<Response, !> {
+pub(crate) async fn answer(connection: Rc<Connection>, request: http::Request<Incoming>) -> Result<Response, !> {
     let began = Instant::now();
     let (mut head, body) = request.into_parts();
     connection.trace.begin(&head, began);
@@ -47,9 +42,9 @@ pub(crate) async fn answer<S: Service>(
         && is_read
         && matches!(route, Route::ReadKey | Route::List)
     {
-        match connection.server.gate.unsent(std::mem::take(answer)) {
+        match connection.gate().unsent(std::mem::take(answer)) {
             Ok(counted) => *answer = counted,
-            Err(problem) => handled = Err(problem),
+            Err(failure) => handled = Err(failure.into()),
         }
     }
     let status = handled.as_ref().map_or_else(Problem::status, Response::status);
@@ -60,7 +55,9 @@ pub(crate) async fn answer<S: Service>(
         Some(start) if problem.is_likely_to_pass() => feed::come_back(start, &problem),
         _ => problem.into_response(),
     });
-    if let Some(challenge) = connection.caller.challenge(status) {
+    if connection.has_token()
+        && let Some(challenge) = challenge(status)
+    {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     }
     if is_read {
@@ -99,6 +96,15 @@ pub(crate) async fn answer<S: Service>(
     Ok(response)
 }
 
+/// `WWW-Authenticate` for a response that refuses the request's token (RFC 6750 §3).
+fn challenge(status: StatusCode) -> Option<HeaderValue> {
+    Some(HeaderValue::from_static(match status {
+        StatusCode::UNAUTHORIZED => r#"Bearer realm="annulus", error="invalid_token""#,
+        StatusCode::FORBIDDEN => r#"Bearer realm="annulus", error="insufficient_scope""#,
+        _ => return None,
+    }))
+}
+
 /// Whether an HTTP/1.0 client wants to use the connection again.
 fn has_keep_alive(headers: &HeaderMap) -> bool {
     let lines = headers.get_all(header::CONNECTION).iter();
@@ -106,11 +112,7 @@ fn has_keep_alive(headers: &HeaderMap) -> bool {
     options.any(|option| option.trim().eq_ignore_ascii_case("keep-alive"))
 }
 
-async fn check_and_dispatch<S: Service>(
-    connection: &Rc<Connection<S>>,
-    head: &mut Parts,
-    body: RequestBody,
-) -> (Route, Handled) {
+async fn check_and_dispatch(connection: &Rc<Connection>, head: &mut Parts, body: RequestBody) -> (Route, Handled) {
     let sites = &connection.server.limits.sites;
     if let Err(problem) = request_head::check(head, sites, &connection.activity) {
         connection.activity.cut_short();
@@ -120,70 +122,80 @@ async fn check_and_dispatch<S: Service>(
         return (Route::None, Ok(response));
     }
     let target = Target::of(head.uri.path());
-    if connection.server.security.has_tls()
-        && let Err(problem) = Box::pin(check_caller(connection, head, target.as_ref().ok())).await
+    if connection.server.gateway.has_tls()
+        && let Err(refusal) = Box::pin(check_caller(connection, head, target.as_ref().ok())).await
     {
-        discard(head, body).await;
-        connection.pause_if_limited();
-        return (Route::None, Err(problem));
+        return (Route::None, Err(refuse(connection, head, body, refusal).await));
     }
     let target = match target {
         Ok(target) => target,
         Err(problem) => return (Route::None, Err(problem)),
     };
     // Strangers must not be able to fill the collector of traces.
-    let is_stranger = target.is_public() && connection.identify().is_err();
+    let is_stranger = target.is_public() && !connection.is_known();
     if !is_stranger && let Err(problem) = connection.trace.set_target(&target, head, &connection.server.telemetry) {
         return (Route::None, Err(problem));
     }
-    connection.note_request((!target.is_about_data()).then_some(head));
+    connection.note_request((!target.is_about_data()).then(|| audited(head)));
     if matches!(target.resource.kind(), Kind::Monitoring | Kind::Public) {
         return (Route::Operations, operations::handle(connection, &target, head).await);
     }
     if let Err(problem) = check_own_headers(&head.headers) {
         return (Route::None, Err(problem));
     }
-    let entered = match target.is_about_data() {
-        true if connection.is_overloaded() => None,
-        true => connection.server.gate.enter(),
-        false => connection.server.gate.enter_as_operator(),
+    let purpose = if target.is_about_data() {
+        Purpose::Data
+    } else {
+        Purpose::Operating
     };
-    match entered {
-        Some(entered) => dispatch(connection, target, head, body, entered).await,
-        None => {
-            let pause = connection.server.refuse();
-            discard(head, body).await;
-            connection.activity.pause(pause.min(LONGEST_SILENCE));
-            let problem = OVERLOADED
-                .because("too many requests are in progress; nothing was done, so retry")
-                .fact("outcome", "none")
-                .retry_after(pause);
-            (Route::None, Err(problem))
-        }
+    match connection.enter(purpose) {
+        Ok(entered) => dispatch(connection, target, head, body, entered).await,
+        Err(refusal) => (Route::None, Err(refuse(connection, head, body, refusal).await)),
     }
 }
 
 /// Refuses strangers before anything else is said about their request, and accounts beyond their limits.
-async fn check_caller<S: Service>(
-    connection: &Connection<S>,
-    head: &Parts,
-    target: Option<&Target>,
-) -> Result<(), Problem> {
-    if let Err(problem) = connection.caller.begin(head, &connection.server.security) {
-        connection.activity.cut_short();
-        return Err(connection.turn_away(head, problem).await);
-    }
+async fn check_caller(connection: &Connection, head: &Parts, target: Option<&Target>) -> Result<(), Refusal> {
+    let mut headers = head.headers.all(header::AUTHORIZATION);
+    let shown = match (headers.next(), headers.next()) {
+        (Some(only), None) => Token::hash_in(only.as_bytes()).map_or(Shown::Nothing, Shown::Token),
+        (Some(_), Some(_)) => Shown::Several,
+        (None, _) => Shown::Nothing,
+    };
+    connection.begin(shown, || audited(head)).await?;
     if target.is_some_and(Target::is_public) {
         return Ok(());
     }
-    connection.admit(head).await
+    let admitted = connection.admit(|| audited(head)).await;
+    if matches!(admitted, Ok(()) | Err(Refusal::AccountLimit { .. })) {
+        connection.activity.note_known();
+    }
+    admitted
 }
 
-/// Keeps the connection of a refused request usable, if that is cheap. A client that waits for `100 Continue` has sent no body.
-async fn discard(head: &Parts, body: RequestBody) {
+/// Keeps the connection of a refused request usable, if that is cheap.
+async fn refuse(connection: &Connection, head: &Parts, body: RequestBody, refusal: Refusal) -> Problem {
+    // A client that waits for `100 Continue` has sent no body.
     if !head.headers.contains_key(header::EXPECT) {
         body.discard_if_short().await;
     }
+    if let Some(silence) = refusal.silence() {
+        // If a refused request counted for its account, it could be the reason to refuse each later attempt.
+        connection.activity.received.take();
+        connection.activity.pause(silence);
+    }
+    refusal.into()
+}
+
+/// What the audit log shows: the method, and the first three parts of the path. A key or a token may follow after them, or in the query.
+fn audited(head: &Parts) -> String {
+    let path = head.uri.path();
+    let parts = if path.starts_with("/v1/cluster/") { 4 } else { 3 };
+    let end = path.match_indices('/').nth(parts).map_or(path.len(), |(at, _)| at);
+    let mut line = format!("{} {}", head.method, &path[..end]);
+    let secret = line.find(Token::PREFIX).filter(|at| line.len() - at >= Token::BYTES);
+    line.truncate(line.floor_char_boundary(secret.unwrap_or(SHOWN_BYTES).min(SHOWN_BYTES)));
+    line
 }
 
 /// Refuses unknown `Annulus-*` headers. A write whose `Annulus-Context` is misspelt would replace values that its client
@@ -202,8 +214,8 @@ fn check_own_headers(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn dispatch<S: Service>(
-    connection: &Rc<Connection<S>>,
+async fn dispatch(
+    connection: &Rc<Connection>,
     target: Target,
     head: &mut Parts,
     body: RequestBody,

@@ -8,13 +8,13 @@ use std::{
     os::fd::AsRawFd as _,
     pin::pin,
     rc::Rc,
-    sync::Arc,
     task::Poll,
     thread,
     time::Duration,
 };
 
-use annulus_security::{HandshakeError, Port, Stream};
+use annulus_gateway::Held;
+use annulus_security::Stream;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -26,12 +26,11 @@ use tokio::{
 use crate::{
     activity::Phase,
     connection::Socket,
-    gate::Connected,
-    limits::{Limits, READ_BUFFER_BYTES},
+    limits::READ_BUFFER_BYTES,
     metrics::increment,
     problem::TOO_MANY_CONNECTIONS,
     route,
-    state::{Connection, Server, Service, Shared},
+    state::{Api, Connection, Server},
 };
 
 /// Pause before accepting again after an error that affects all connections, such as too many open files.
@@ -45,24 +44,19 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Must be called inside a [`tokio::task::LocalSet`], because every connection is a local task.
 ///
 /// ```
-/// use std::{future, rc::Rc, time::Duration};
+/// use std::{future, sync::Arc};
 ///
 /// use annulus_coordinator::{Answer, Reply, Request};
-/// use annulus_http::{Limits, Service, serve};
+/// use annulus_gateway::{GateLimits, Gateway, Service};
+/// use annulus_http::{Api, Limits, serve};
+/// use tokio::sync::oneshot;
 ///
 /// struct AlwaysReady;
 /// impl Service for AlwaysReady {
-///     fn call(&self, _: Request) -> impl Future<Output = Reply> + 'static {
-///         future::ready(Ok(Answer::Ready { warning: None }))
-///     }
-///     fn is_overloaded(&self) -> bool {
-///         false
-///     }
-///     fn refuse(&self) -> Duration {
-///         Duration::from_secs(1)
-///     }
-///     fn metrics(&self) -> impl Future<Output = String> + 'static {
-///         future::ready(String::new())
+///     fn call(&self, _: Request) -> oneshot::Receiver<Reply> {
+///         let (answer, answered) = oneshot::channel();
+///         let _ = answer.send(Ok(Answer::Ready { warning: None }));
+///         answered
 ///     }
 /// }
 ///
@@ -70,19 +64,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 /// tokio::task::LocalSet::new().block_on(&runtime, async {
 ///     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-///     serve(listener, Rc::new(AlwaysReady), Limits::default(), future::ready(())).await;
+///     let gateway = Gateway::new(AlwaysReady, Arc::default(), GateLimits::default());
+///     serve(listener, Api::new(gateway, Limits::default(), Arc::default()), future::ready(())).await;
 ///     Ok(())
 /// })
 /// # }
 /// ```
-pub async fn serve<S: Service>(
-    listener: TcpListener,
-    service: Rc<S>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()>,
-) {
-    let shared = Shared::new(limits, &*service);
-    let server = Rc::new(Server::new(service, shared));
+pub async fn serve(listener: TcpListener, api: Api, shutdown: impl Future<Output = ()>) {
+    let server = Server::new(api);
     let accept = async {
         accept(
             &listener,
@@ -100,19 +89,17 @@ pub async fn serve<S: Service>(
 ///
 /// # Errors
 /// If a thread cannot be started.
-pub async fn serve_on_threads<S: Service + Clone + Send>(
+pub async fn serve_on_threads(
     listener: TcpListener,
-    service: S,
-    limits: Limits,
+    api: Api,
     threads: NonZeroUsize,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let shared = Shared::new(limits, &service);
     let (mut streams, mut workers) = (Vec::new(), JoinSet::new());
     for _ in 0..threads.get() {
         let (give, given) = mpsc::unbounded_channel();
         streams.push(give);
-        workers.spawn(start_worker(given, service.clone(), Arc::clone(&shared))?);
+        workers.spawn(start_worker(given, api.clone())?);
     }
     let mut turn = 0;
     let deal = |stream: TcpStream, from, connected| {
@@ -122,22 +109,21 @@ pub async fn serve_on_threads<S: Service + Clone + Send>(
             let _ = streams[turn].send((stream, from, connected));
         }
     };
-    accept(&listener, &shared, deal, shutdown).await;
+    accept(&listener, &api, deal, shutdown).await;
     drop((listener, streams));
     workers.join_all().await;
     Ok(())
 }
 
 /// Starts a thread that serves the connections sent to it. The returned future resolves when the channel and all connections are closed.
-fn start_worker<S: Service + Send>(
-    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Connected)>,
-    service: S,
-    shared: Arc<Shared>,
+fn start_worker(
+    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Held)>,
+    api: Api,
 ) -> io::Result<impl Future<Output = ()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (done, drained) = oneshot::channel::<()>();
     let work = move || {
-        let server = Rc::new(Server::new(Rc::new(service), shared));
+        let server = Server::new(api);
         LocalSet::new().block_on(&runtime, async {
             let receive = async {
                 while let Some((stream, from, connected)) = given.recv().await {
@@ -157,7 +143,7 @@ fn start_worker<S: Service + Send>(
 }
 
 /// Runs until no more connections come and all are closed.
-async fn run_until_drained<S: Service>(server: &Server<S>, connections: impl Future<Output = ()>) {
+async fn run_until_drained(server: &Server, connections: impl Future<Output = ()>) {
     let work = async {
         connections.await;
         server.drain().await;
@@ -170,8 +156,8 @@ async fn run_until_drained<S: Service>(server: &Server<S>, connections: impl Fut
 
 async fn accept(
     listener: &TcpListener,
-    shared: &Shared,
-    mut give: impl FnMut(TcpStream, SocketAddr, Connected),
+    api: &Api,
+    mut give: impl FnMut(TcpStream, SocketAddr, Held),
     shutdown: impl Future<Output = ()>,
 ) {
     let mut shutdown = pin!(shutdown);
@@ -182,21 +168,21 @@ async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, from)) => match admit(&stream, shared) {
+            Ok((stream, from)) => match admit(&stream, api) {
                 Ok(connected) => give(stream, from, connected),
                 Err(reason) => {
-                    increment(&shared.metrics.refused);
-                    increment(&shared.metrics.overloaded);
+                    increment(&api.metrics.refused);
+                    increment(&api.metrics.overloaded);
                     warn(reason);
                     // An answer with TLS would need a handshake.
-                    if !shared.security.has_tls() {
+                    if !api.gateway.has_tls() {
                         refuse(stream);
                     }
                 }
             },
             Err(error) if concerns_one_connection(&error) => {}
             Err(error) => {
-                increment(&shared.metrics.accept_errors);
+                increment(&api.metrics.accept_errors);
                 warn(&error.to_string());
                 tokio::select! {
                     () = &mut shutdown => return,
@@ -208,14 +194,14 @@ async fn accept(
 }
 
 /// Counts the connection, or says which limit has been reached.
-fn admit(stream: &TcpStream, shared: &Shared) -> Result<Connected, &'static str> {
+fn admit(stream: &TcpStream, api: &Api) -> Result<Held, &'static str> {
     let descriptor = usize::try_from(stream.as_raw_fd()).unwrap_or(usize::MAX);
-    if descriptor >= shared.limits.files {
+    if descriptor >= api.limits.files {
         return Err(
             "the other file descriptors are for the storage engine and for peers; raise the limit with ulimit -n",
         );
     }
-    shared.gate.connect().ok_or("--max-connections has been reached")
+    api.gateway.gate.connect().ok_or("--max-connections has been reached")
 }
 
 /// Tells the client why the connection closes.
@@ -244,7 +230,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
     )
 }
 
-fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, from: SocketAddr, connected: Connected) {
+fn open_connection(server: &Rc<Server>, stream: TcpStream, from: SocketAddr, connected: Held) {
     let number = increment(&server.metrics.accepted);
     // This fails only if the socket is already closed, and then the first read fails too.
     let _ = stream.set_nodelay(true);
@@ -252,41 +238,28 @@ fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, from: 
 }
 
 /// Does the TLS handshake, if the client wants one. `None` if it fails, is overdue, or the node stops.
-async fn handshake<S: Service>(open: &Connection<S>, stream: TcpStream) -> Option<Stream> {
+async fn handshake(open: &Connection, stream: TcpStream) -> Option<Stream> {
     let (server, activity) = (&open.server, &open.activity);
     let mut accept = pin!(async {
-        stream.readable().await?;
+        stream.readable().await.ok()?;
         // It has as much time as the head of a request.
         activity.enter(Phase::Head);
-        server
-            .security
-            .accept(stream, Port::Clients, open.caller.address().ip())
-            .await
+        open.handshake(stream).await
     });
     let accepted = poll_fn(|cx| {
         activity.keep_waker(cx.waker());
         if activity.is_abandoned() || server.is_closing() {
             return Poll::Ready(None);
         }
-        accept.as_mut().poll(cx).map(Some)
+        accept.as_mut().poll(cx)
     });
-    match accepted.await? {
-        Ok(opened) => {
-            activity.enter(Phase::Idle);
-            Some(open.caller.on_opened(opened))
-        }
-        Err(HandshakeError::Io(_)) => None,
-        Err(error) => {
-            open.log_refusal(None, None, error.to_string());
-            None
-        }
-    }
+    accepted.await.inspect(|_| activity.enter(Phase::Idle))
 }
 
 /// Serves one connection until it ends, is overdue, or is drained.
-async fn run<S: Service>(open: Rc<Connection<S>>, stream: TcpStream) {
+async fn run(open: Rc<Connection>, stream: TcpStream) {
     let (server, activity) = (&open.server, &open.activity);
-    let stream = if server.security.has_tls() {
+    let stream = if server.gateway.has_tls() {
         let Some(stream) = Box::pin(handshake(&open, stream)).await else {
             return;
         };

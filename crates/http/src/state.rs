@@ -1,8 +1,6 @@
 //! What connections share: limits, counts and metrics across all threads, and a table of open connections on each thread. Closes overdue
 //! connections.
 
-mod ask;
-
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -16,15 +14,12 @@ use std::{
     time::Duration,
 };
 
-use annulus_coordinator::{Reply, Request};
-use annulus_security::{Port, Security};
+use annulus_coordinator::{Reply, Timeline};
+use annulus_gateway::{Client, Gate, Gateway, Held, Transport};
 use tokio::sync::Notify;
 
 use crate::{
-    account_usage::AccountUsages,
     activity::{Activity, Overdue, Pace, Phase},
-    caller::Caller,
-    gate::{Connected, Gate},
     limits::Limits,
     metrics::Metrics,
     telemetry::Telemetry,
@@ -34,56 +29,18 @@ use crate::{
 /// How long clients can still use an idle connection after the node has begun to stop.
 const LAST_REQUEST: Duration = Duration::from_millis(300);
 
-/// The node, as the HTTP API sees it.
-pub trait Service: 'static {
-    /// Answers a request.
-    ///
-    /// The future is dropped if the connection closes first. Work that must continue after that cannot be part of it.
-    /// The node must also enforce the request's deadline: this crate does not limit how long the future takes.
-    fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static;
-
-    /// Whether the node will stop soon. Then each response closes its connection, so that the client's next request goes to another
-    /// node.
-    fn is_leaving(&self) -> bool {
-        false
-    }
-
-    /// Whether the node has too much to do, and should refuse the next request.
-    fn is_overloaded(&self) -> bool;
-
-    /// Counts a refused request, and returns the time after which its client should retry.
-    fn refuse(&self) -> Duration;
-
-    /// Returns the node's metrics as Prometheus text. This crate appends its own.
-    fn metrics(&self) -> impl Future<Output = String> + 'static;
-
-    /// Whom the node trusts. It is asked once. By default, everybody.
-    fn security(&self) -> Arc<Security> {
-        Arc::default()
-    }
-
-    /// Where to report requests. It is asked once.
-    fn telemetry(&self) -> Arc<Telemetry> {
-        Arc::default()
-    }
-}
-
-/// What all threads that serve clients share.
-#[derive(Debug)]
-pub(crate) struct Shared {
+/// The HTTP API of a node: what all threads that serve clients share.
+#[derive(Clone)]
+pub struct Api {
+    pub(crate) gateway: Arc<Gateway>,
     pub(crate) limits: Limits,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) telemetry: Arc<Telemetry>,
-    pub(crate) gate: Arc<Gate>,
-    pub(crate) security: Arc<Security>,
-    pub(crate) usages: AccountUsages,
 }
 
 /// State shared by all connections of one thread.
-pub(crate) struct Server<S> {
-    /// Private, so that routes must use [`Connection::ask`].
-    service: Rc<S>,
-    shared: Arc<Shared>,
+pub(crate) struct Server {
+    api: Api,
     pace: Pace,
     clock: Rc<Cell<u32>>,
     draining: Cell<bool>,
@@ -93,51 +50,48 @@ pub(crate) struct Server<S> {
     changed: Notify,
 }
 
+/// A client's connection. Routes reach the node only through it.
+pub(crate) type Connection = Client<Http>;
+
 /// State shared by the requests of one connection. Dropping it removes the connection from the table.
-pub(crate) struct Connection<S> {
-    pub(crate) server: Rc<Server<S>>,
+pub(crate) struct Http {
+    pub(crate) server: Rc<Server>,
     pub(crate) activity: Rc<Activity>,
-    pub(crate) caller: Caller,
-    pub(crate) trace: Rc<Trace>,
-    checks: ask::Checks,
+    pub(crate) trace: Trace,
     number: u64,
-    _connected: Connected,
 }
 
-impl Shared {
-    pub(crate) fn new(limits: Limits, service: &impl Service) -> Arc<Self> {
-        let telemetry = service.telemetry();
-        Arc::new(Self {
+impl Api {
+    /// Serves the node behind `gateway`, and reports its requests to `telemetry`.
+    pub fn new(gateway: Arc<Gateway>, limits: Limits, telemetry: Arc<Telemetry>) -> Api {
+        Api {
+            gateway,
+            limits,
             metrics: Arc::clone(&telemetry.metrics),
             telemetry,
-            gate: Gate::new(&limits),
-            limits,
-            security: service.security(),
-            usages: AccountUsages::default(),
-        })
+        }
     }
 }
 
-impl<S> Deref for Server<S> {
-    type Target = Shared;
+impl Deref for Server {
+    type Target = Api;
 
-    fn deref(&self) -> &Shared {
-        &self.shared
+    fn deref(&self) -> &Api {
+        &self.api
     }
 }
 
-impl<S: Service> Server<S> {
-    pub(crate) fn new(service: Rc<S>, shared: Arc<Shared>) -> Self {
-        Self {
-            service,
-            pace: Pace::new(&shared.limits),
-            shared,
+impl Server {
+    pub(crate) fn new(api: Api) -> Rc<Self> {
+        Rc::new(Self {
+            pace: Pace::new(&api.limits),
+            api,
             clock: Rc::default(),
             draining: Cell::new(false),
             closing: Cell::new(false),
             connections: RefCell::default(),
             changed: Notify::new(),
-        }
+        })
     }
 
     fn has_connections(&self) -> bool {
@@ -145,22 +99,20 @@ impl<S: Service> Server<S> {
     }
 
     /// Adds a connection to the table. Each needs a number of its own.
-    pub(crate) fn open(self: &Rc<Self>, number: u64, from: SocketAddr, connected: Connected) -> Rc<Connection<S>> {
+    pub(crate) fn open(self: &Rc<Self>, number: u64, from: SocketAddr, connected: Held) -> Rc<Connection> {
         let activity = Rc::new(Activity::new(Rc::clone(&self.clock)));
-        if !self.security.is_open(Port::Clients) {
+        if self.gateway.needs_credentials() {
             activity.note_stranger();
         }
         self.connections.borrow_mut().insert(number, Rc::clone(&activity));
         self.changed.notify_waiters();
-        Rc::new(Connection {
+        let http = Http {
             server: Rc::clone(self),
             activity,
-            caller: Caller::new(from, &self.security),
-            trace: Rc::default(),
-            checks: ask::Checks::default(),
+            trace: Trace::default(),
             number,
-            _connected: connected,
-        })
+        };
+        Client::new(&self.gateway, connected, from, http)
     }
 
     /// Whether this connection must end with the response to its present request, or at once if it has none.
@@ -170,12 +122,7 @@ impl<S: Service> Server<S> {
 
     /// Whether each response closes its connection.
     pub(crate) fn is_ending(&self) -> bool {
-        self.is_draining() || self.service.is_leaving()
-    }
-
-    /// Counts a request that is refused because the node is overloaded, and returns the time after which its client should retry.
-    pub(crate) fn refuse(&self) -> Duration {
-        self.service.refuse()
+        self.is_draining() || self.gateway.is_leaving()
     }
 
     /// Whether connections without a request are closed.
@@ -199,7 +146,8 @@ impl<S: Service> Server<S> {
             let strangers = connections
                 .values()
                 .filter(|activity| activity.stranger_for().is_some());
-            let is_crowded = strangers.count() > self.limits.max_strangers();
+            let most = self.gateway.gate.limits.max_connections.min(self.limits.files);
+            let is_crowded = strangers.count() > most.div_ceil(8);
             for activity in connections.values() {
                 // A whole tick is enough for a handshake and a request.
                 let must_make_room = is_crowded && activity.stranger_for().is_some_and(|ticks| ticks > 1);
@@ -242,9 +190,42 @@ impl<S: Service> Server<S> {
     }
 }
 
-impl<S: Service> Connection<S> {
-    /// Waits for a reply that may take minutes. Returns `None` as soon as the node begins to stop.
-    pub(crate) async fn wait_for<T>(&self, reply: impl Future<Output = T>) -> Option<T> {
+impl Http {
+    pub(crate) fn gate(&self) -> &Gate {
+        &self.server.gateway.gate
+    }
+
+    pub(crate) fn max_value_bytes(&self) -> usize {
+        self.gate().limits.max_value_bytes
+    }
+}
+
+impl Transport for Http {
+    fn take_received(&self) -> u64 {
+        self.activity.received.take()
+    }
+
+    fn take_sent(&self) -> u64 {
+        self.activity.sent.take()
+    }
+
+    fn request_id(&self) -> String {
+        self.trace.id()
+    }
+
+    fn cut_short(&self) {
+        self.activity.cut_short();
+    }
+
+    fn on_request(&self) -> bool {
+        self.trace.on_request()
+    }
+
+    fn on_steps(&self, timeline: Timeline) {
+        self.trace.add(timeline);
+    }
+
+    async fn wait_for(&self, reply: impl Future<Output = Reply>) -> Option<Reply> {
         self.activity.enter(Phase::Waiting);
         self.trace.note_wait();
         let mut reply = pin!(reply);
@@ -262,9 +243,8 @@ impl<S: Service> Connection<S> {
     }
 }
 
-impl<S> Drop for Connection<S> {
+impl Drop for Http {
     fn drop(&mut self) {
-        self.release_permit();
         self.server.connections.borrow_mut().remove(&self.number);
         self.server.changed.notify_waiters();
     }

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
-use annulus_coordinator::{Answer, Micros, Reply, Step, Timeline};
+use annulus_coordinator::{Micros, Step, Timeline};
 use annulus_ring::Bucket;
 use http::{HeaderName, HeaderValue, Method, header, request::Parts};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -17,7 +17,7 @@ use crate::lookup::Lookup as _;
 use crate::parameters;
 use crate::problem::Problem;
 use crate::response::{Response, write_hexadecimal};
-use crate::state::{Connection, Service};
+use crate::state::Http;
 use crate::target::Target;
 use crate::telemetry::{Finished, Telemetry};
 
@@ -189,16 +189,8 @@ impl Trace {
         current.is_followed
     }
 
-    /// Takes the steps out of the node's reply.
-    #[inline]
-    pub(crate) fn on_reply(&self, reply: &mut Reply) {
-        if let Ok(Answer::Explained(both)) = reply {
-            self.add(std::mem::take(&mut both.0));
-            *reply = std::mem::replace(&mut both.1, Ok(Answer::Dropped));
-        }
-    }
-
-    fn add(&self, timeline: Timeline) {
+    /// Adds the steps of the node.
+    pub(crate) fn add(&self, timeline: Timeline) {
         let mut current = self.current.borrow_mut();
         if current.steps.len() < MAX_STEPS {
             // The node reads its clock once in each round. So the time that its own round took counts as waiting.
@@ -210,7 +202,7 @@ impl Trace {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl Http {
     /// Adds the request's ID and steps to its response, and reports the request if it was slow or traced.
     pub(crate) fn finish_trace(&self, response: &mut Response, took: Duration) {
         let (telemetry, mut current) = (&self.server.telemetry, self.trace.current.borrow_mut());

@@ -9,6 +9,7 @@ use annulus_coordinator::{
     AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountSettings, AccountView, Answer,
     Failure, May, Request, Right, Rights, TokenHash,
 };
+use annulus_gateway::WriteCondition;
 use annulus_ring::{Bucket, MAX_KEY_BYTES};
 use annulus_security::Token;
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -16,19 +17,18 @@ use http::{HeaderValue, StatusCode, header, request::Parts};
 use super::{buckets::accept_json, consumers, unexpected};
 use crate::{
     body::RequestBody,
-    conditions::{self, WriteCondition},
-    expiry,
+    conditions, expiry,
     parameters::{self, invalid},
     problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_HEADER, INVALID_JSON, Problem},
     response::{self, Body, Response},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Stands for all buckets in a right.
 const ALL_BUCKETS: &str = "*";
 
 /// `GET /v1/accounts`.
-pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+pub(crate) async fn all(connection: &Rc<Connection>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
     let AccessAnswer::Accounts(views) = ask(connection, AccessRequest::List).await? else {
         return Err(unexpected());
@@ -38,8 +38,8 @@ pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts)
 }
 
 /// `PUT`, `POST`, `GET` and `DELETE /v1/accounts/{name}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     name: AccountName,
     verb: Verb,
     head: Parts,
@@ -55,7 +55,7 @@ pub(crate) async fn one<S: Service>(
                 let detail = "if-unmodified-since: an account has no date; use If-Match";
                 return Err(INVALID_HEADER.because(detail).fact("header", "if-unmodified-since"));
             };
-            let (settings, restored) = parse(&name, &connection.read_document(body).await?)?;
+            let (settings, restored) = parse(&name, &body.document(connection).await?)?;
             AccessRequest::Put {
                 settings,
                 name,
@@ -74,10 +74,7 @@ pub(crate) async fn one<S: Service>(
     }
 }
 
-pub(super) async fn ask<S: Service>(
-    connection: &Rc<Connection<S>>,
-    request: AccessRequest,
-) -> Result<AccessAnswer, Problem> {
+pub(super) async fn ask(connection: &Rc<Connection>, request: AccessRequest) -> Result<AccessAnswer, Problem> {
     match connection.ask(Request::Access(Box::new(request))).await {
         Ok(Answer::Access(answer)) => Ok(*answer),
         Ok(_) => Err(unexpected()),

@@ -16,13 +16,13 @@ use crate::{
     parameters,
     problem::Handled,
     response::{self, Body, json},
-    state::{Connection, Service},
+    state::Connection,
     target::{Named, Target},
 };
 
 /// The caller has checked that the resource supports `verb`.
-pub(crate) async fn handle<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn handle(
+    connection: &Rc<Connection>,
     target: Target,
     verb: Verb,
     head: Parts,
@@ -69,7 +69,7 @@ pub(crate) async fn handle<S: Service>(
 }
 
 /// `GET /v1/ring`.
-async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+async fn ring(connection: &Rc<Connection>, head: Parts) -> Handled {
     let request = match parameters::parse(head.uri.query(), ["bucket"])? {
         [None] => Request::Ring,
         [Some(name)] => {
@@ -81,7 +81,7 @@ async fn ring<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handle
 }
 
 /// `POST /v1/cluster/init`.
-async fn init<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+async fn init(connection: &Rc<Connection>, head: Parts) -> Handled {
     let [nodes] = parameters::parse(head.uri.query(), ["nodes"])?;
     let nodes = nodes.and_then(|nodes| parameters::text("nodes", &nodes).ok()?.parse().ok());
     let nodes = nodes.filter(|nodes| (1..=256).contains(nodes));
@@ -90,7 +90,7 @@ async fn init<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handle
 }
 
 /// `GET /v1/history`.
-async fn history<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+async fn history(connection: &Rc<Connection>, head: Parts) -> Handled {
     let node = match parameters::parse(head.uri.query(), ["node"])? {
         [None] => None,
         [Some(name)] => Some(String::from(parameters::text("node", &name)?)),

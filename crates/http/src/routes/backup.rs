@@ -9,25 +9,20 @@ use annulus_coordinator::{
 use annulus_ring::Bucket;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
-use super::{accounts, buckets, feed, unexpected};
+use super::{accounts, buckets, unexpected};
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
     problem::{Handled, INVALID_JSON},
     response::{self, Body},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Room for a token of each of some thousand buckets.
 const MAX_POSITION_BYTES: usize = 4 << 20;
 
 /// `GET` and `PUT /v1/backup`.
-pub(crate) async fn whole<S: Service>(
-    connection: &Rc<Connection<S>>,
-    verb: Verb,
-    head: Parts,
-    body: RequestBody,
-) -> Handled {
+pub(crate) async fn whole(connection: &Rc<Connection>, verb: Verb, head: Parts, body: RequestBody) -> Handled {
     if verb == Verb::Put {
         keep_log(connection, head, body).await
     } else {
@@ -35,7 +30,7 @@ pub(crate) async fn whole<S: Service>(
     }
 }
 
-async fn survey<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+async fn survey(connection: &Rc<Connection>, head: Parts) -> Handled {
     let [known] = parameters::parse(head.uri.query(), ["access_tag"])?;
     let Answer::Surveyed(survey) = connection.ask(request(BackupRequest::Survey)).await? else {
         return Err(unexpected());
@@ -74,11 +69,11 @@ fn access(access: &Access) -> api::BackupAccess {
     }
 }
 
-async fn keep_log<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+async fn keep_log(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     parameters::none(head.uri.query())?;
     connection.need_monitor()?;
     buckets::accept_json(&head.headers)?;
-    let (body, _held) = body.read(MAX_POSITION_BYTES, &connection.server.gate).await?;
+    let (body, _held) = body.read(MAX_POSITION_BYTES, connection.gate()).await?;
     let position: api::BackupPosition = serde_json::from_slice(&body)
         .map_err(|error| INVALID_JSON.because(format!("the body must be the position of a backup: {error}")))?;
     if !(1..=32).contains(&position.id.len()) || !position.id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
@@ -98,11 +93,11 @@ async fn keep_log<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body:
 }
 
 /// `GET /v1/backup/{bucket}`.
-pub(crate) async fn page<S: Service>(connection: &Rc<Connection<S>>, bucket: Bucket, head: Parts) -> Handled {
+pub(crate) async fn page(connection: &Rc<Connection>, bucket: Bucket, head: Parts) -> Handled {
     let [since] = parameters::parse(head.uri.query(), ["since"])?;
     let since = since.map(|token| String::from_utf8_lossy(&token).into_owned());
     let server = &connection.server;
-    let memory = feed::page_memory(server)?;
+    let memory = connection.gate().page()?;
     let Answer::BackedUp(answer) = connection.ask(request(BackupRequest::Page(bucket, since))).await? else {
         return Err(unexpected());
     };

@@ -16,7 +16,8 @@ use std::{
 };
 
 use annulus_causality::{Count, revision_of};
-use annulus_coordinator::{Answer, KeyRequest, LARGE_ANSWER_BYTES, LineResult, Operation};
+use annulus_coordinator::{Answer, Failure, KeyRequest, LARGE_ANSWER_BYTES, LineResult, Operation};
+use annulus_gateway::{Entered, Session};
 use annulus_ring::{Bucket, Key};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, StatusCode, header, request::Parts};
@@ -30,28 +31,22 @@ use self::{
 use super::{buckets, kv, strong, unexpected};
 use crate::{
     activity::Phase,
-    body::{RequestBody, no_room},
-    gate::Entered,
-    headers::{self, Session},
+    body::RequestBody,
+    headers,
     idempotency::Keyed,
     limits::{BATCH_LINE_OVERHEAD, BATCH_WINDOW},
     parameters::{self, invalid},
     problem::{Handled, Problem},
     response::{self, Body, Response},
     siblings::{self, Sibling},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Finished results are combined into one frame until it has this many bytes.
 const FRAME_BYTES: usize = 64 << 10;
 
 /// `POST /v1/batch`.
-pub(crate) async fn run<S: Service>(
-    connection: &Rc<Connection<S>>,
-    head: Parts,
-    body: RequestBody,
-    entered: Entered,
-) -> Handled {
+pub(crate) async fn run(connection: &Rc<Connection>, head: Parts, body: RequestBody, entered: Entered) -> Handled {
     let [atomic, timeout] = parameters::parse(head.uri.query(), ["atomic", "timeout"])?;
     buckets::accept_json(&head.headers)?;
     headers::refuse_encoding(&head.headers)?;
@@ -68,7 +63,7 @@ pub(crate) async fn run<S: Service>(
     headers::refuse_session(&head.headers)?;
     let turns = Keyed::of(&head).map(Turns::new);
     drop(head);
-    let max_value_bytes = connection.server.limits.max_value_bytes;
+    let max_value_bytes = connection.max_value_bytes();
     let mut lines = Lines::new(body, max_value_bytes.div_ceil(3) * 4 + BATCH_LINE_OVERHEAD);
     connection.activity.enter(Phase::Stream);
     std::future::poll_fn(|cx| lines.poll_check(cx)).await?;
@@ -100,8 +95,8 @@ fn respond(results: Body) -> Response {
 }
 
 /// A batch in progress. It is also the response's body, which consists of the results.
-struct Batch<S> {
-    connection: Rc<Connection<S>>,
+struct Batch {
+    connection: Rc<Connection>,
     lines: Lines,
     ended: bool,
     /// How many lines have been started.
@@ -129,7 +124,7 @@ impl Slot {
     }
 }
 
-impl<S: Service> http_body::Body for Batch<S> {
+impl http_body::Body for Batch {
     type Data = Bytes;
     type Error = !;
 
@@ -158,12 +153,11 @@ impl<S: Service> http_body::Body for Batch<S> {
     }
 }
 
-impl<S: Service> Batch<S> {
+impl Batch {
     /// Starts operations while there are lines and the window has room. While the node is overloaded, only one is in progress.
     fn fill(&mut self, cx: &mut Context<'_>) {
         while !self.ended && self.window.len() < BATCH_WINDOW {
-            if !self.window.is_empty()
-                && (self.connection.is_overloaded() || self.connection.server.gate.has_many_unsent())
+            if !self.window.is_empty() && (self.connection.is_overloaded() || self.connection.gate().has_many_unsent())
             {
                 return;
             }
@@ -190,12 +184,12 @@ impl<S: Service> Batch<S> {
     /// Starts the operation in a line, if it is valid and there is enough memory for it.
     fn admit(&mut self, line: Bytes) -> Result<Slot, Problem> {
         let (connection, bytes) = (Rc::clone(&self.connection), line.len());
-        let (request, late) = operation::parse(&line, connection.server.limits.max_value_bytes)?;
+        let (request, late) = operation::parse(&line, connection.max_value_bytes())?;
         // A line that finds no room has its turn too, so that its retry gets the same one.
         let is_read = matches!(request.operation, Operation::Get);
         let turns = self.turns.as_mut().filter(|_| !is_read);
         let mut turn = turns.map(|turns| turns.add(self.started, line, &request));
-        let held = connection.server.gate.hold(bytes).ok_or_else(no_room)?;
+        let held = connection.gate().hold(bytes)?;
         let mut running = Box::pin(async move {
             let result = work(&connection, request, late, turn.as_deref_mut()).await;
             drop(held);
@@ -238,10 +232,10 @@ impl<S: Service> Batch<S> {
 }
 
 /// Runs the operation of a line. `late` is its refusal, if its time of expiry has passed.
-async fn work<S: Service>(
-    connection: &Rc<Connection<S>>,
+async fn work(
+    connection: &Rc<Connection>,
     mut request: KeyRequest,
-    late: Option<Problem>,
+    late: Option<Failure>,
     turn: Option<&mut Turn>,
 ) -> Result<Bytes, Problem> {
     if let Some(turn) = turn {
@@ -254,22 +248,15 @@ async fn work<S: Service>(
     let is_read = matches!(request.operation, Operation::Get);
     let result = result(kv::ask(connection, Session::No, request).await?, &address);
     if is_read {
-        connection.server.gate.unsent(result)
+        Ok(connection.gate().unsent(result)?)
     } else {
         Ok(result)
     }
 }
 
 /// Refuses a line whose time of expiry has passed, unless it is the retry of a line that was done.
-async fn refuse_unless_done<S: Service>(
-    connection: &Rc<Connection<S>>,
-    request: KeyRequest,
-    late: Problem,
-) -> Result<Bytes, Problem> {
-    let Some(transaction) = strong::transaction_of(request) else {
-        return Err(late);
-    };
-    let transacted = strong::first_answer(connection, transaction, late).await?;
+async fn refuse_unless_done(connection: &Rc<Connection>, request: KeyRequest, late: Failure) -> Result<Bytes, Problem> {
+    let transacted = strong::first_answer(connection, request, late).await?;
     let count = match &transacted.results[..] {
         [LineResult::Counted(count)] => Some(*count),
         _ => None,

@@ -5,28 +5,27 @@ use std::{collections::BTreeMap, num::NonZeroU8, rc::Rc, time::Duration};
 use annulus_api::{self as api, routes::Verb};
 use annulus_causality::ConflictPolicy;
 use annulus_coordinator::{
-    Answer, BucketPatch, BucketSpec, BucketView, BucketsView, Consistency, Durability, Failure, Level, Mode, Patch,
-    Request,
+    BucketPatch, BucketSpec, BucketView, BucketsView, Consistency, Durability, Failure, Level, Mode, Patch, Request,
 };
 use annulus_ring::{Bucket, Regions};
 use http::{HeaderMap, StatusCode, header, request::Parts};
 use serde_json::{Map, Value};
 
-use super::{admin::respond, unexpected};
+use super::admin::respond;
 use crate::{
     body::RequestBody,
     headers::unreadable_content_type,
     parameters::{self, invalid},
     problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER, UNSUPPORTED_CONTENT_TYPE},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The members of a declaration.
 const MEMBERS: &str = "consistency, n, regions, home, r, w, sloppy, durability, conflicts, ttl, max_siblings";
 
 /// `PUT`, `PATCH`, `GET` and `DELETE /v1/buckets/{bucket}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     verb: Verb,
     head: Parts,
@@ -41,7 +40,7 @@ pub(crate) async fn one<S: Service>(
             let [confirm] = parameters::parse(head.uri.query(), ["confirm"])?;
             let keeps_copies = parameters::flag("confirm", confirm)? != Some(true);
             accept_json(&head.headers)?;
-            let members = members(&connection.read_document(body).await?)?;
+            let members = members(&body.document(connection).await?)?;
             check_merge_patch(&head.headers, &members)?;
             let patch = parse_patch(&bucket, &members)?;
             let patch = BucketPatch {
@@ -56,24 +55,6 @@ pub(crate) async fn one<S: Service>(
         _ => Request::GetBucket(bucket),
     };
     respond(StatusCode::OK, connection.ask(request).await.map_err(explain)?)
-}
-
-/// The declaration of a bucket. `None` if it has none, or if the client has no right in it, which its next request finds out.
-pub(crate) async fn declared<S: Service>(
-    connection: &Rc<Connection<S>>,
-    bucket: &Bucket,
-) -> Result<Option<BucketView>, Problem> {
-    match connection.ask(Request::GetBucket(bucket.clone())).await {
-        Ok(Answer::Bucket(view)) => Ok(Some(view)),
-        Ok(_) => Err(unexpected()),
-        Err(Failure::NoSuchBucket { .. } | Failure::Forbidden { .. }) => Ok(None),
-        Err(failure) => Err(failure.into()),
-    }
-}
-
-pub(crate) async fn is_strong<S: Service>(connection: &Rc<Connection<S>>, bucket: &Bucket) -> Result<bool, Problem> {
-    let view = declared(connection, bucket).await?;
-    Ok(view.is_some_and(|view| view.config.placement.is_strong()))
 }
 
 /// Adds what limits `n`. People first see this with `annulus dev`, where it can only be 1.

@@ -7,22 +7,16 @@ use annulus_coordinator::{AccessAnswer, AccessRequest, Revocation, Serial};
 use http::{StatusCode, request::Parts};
 
 use super::{accounts, unexpected};
-use crate::{
-    parameters,
-    problem::{CERTIFICATE_IN_USE, Handled},
-    response,
-    state::{Connection, Service},
-};
+use crate::{parameters, problem::Handled, response, state::Connection};
 
 /// `GET /v1/security`.
-pub(crate) fn own<S: Service>(connection: &Connection<S>, head: &Parts) -> Handled {
+pub(crate) fn own(connection: &Connection, head: &Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    connection.need_monitor()?;
-    Ok(response::json(StatusCode::OK, &connection.server.security.view()))
+    Ok(response::json(StatusCode::OK, &connection.security_report()?))
 }
 
 /// `GET /v1/revocations`.
-pub(crate) async fn revoked<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+pub(crate) async fn revoked(connection: &Rc<Connection>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
     let AccessAnswer::Revocations(all) = accounts::ask(connection, AccessRequest::Revocations).await? else {
         return Err(unexpected());
@@ -36,14 +30,9 @@ pub(crate) async fn revoked<S: Service>(connection: &Rc<Connection<S>>, head: Pa
 }
 
 /// `PUT /v1/revocations/{serial}`.
-pub(crate) async fn revoke<S: Service>(connection: &Rc<Connection<S>>, serial: Serial, head: Parts) -> Handled {
+pub(crate) async fn revoke(connection: &Rc<Connection>, serial: Serial, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    // The other nodes would close their links before they confirm. Others than administrators get their `403` below.
-    if connection.identify()?.rights().is_admin && connection.server.security.own_serial().as_ref() == Some(&serial) {
-        let detail =
-            "this node uses that certificate; give the node a new one first, or send the request to another node";
-        return Err(CERTIFICATE_IN_USE.because(detail).fact("outcome", "none"));
-    }
+    connection.check_revocation(&serial)?;
     match accounts::ask(connection, AccessRequest::Revoke(serial)).await? {
         AccessAnswer::Changed(change) => Ok(accounts::changed(&change, None)),
         _ => Err(unexpected()),

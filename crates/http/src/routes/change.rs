@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use annulus_causality::{Change, Element, Field, MAX_ELEMENT_BYTES, MAX_FIELD_BYTES, Provenance};
 use annulus_coordinator::{KeyRequest, Operation};
+use annulus_gateway::Past;
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
@@ -13,12 +14,11 @@ use http::{HeaderMap, request::Parts};
 use super::{kv, replace, strong, touch};
 use crate::{
     body::RequestBody,
-    expiry::Past,
     headers,
     idempotency::Keyed,
     parameters::{self, invalid},
     problem::{Handled, Problem},
-    state::{Connection, Service},
+    state::Connection,
     write_headers,
 };
 
@@ -134,8 +134,8 @@ fn amount(text: &str) -> Result<NonZeroI64, Problem> {
 }
 
 /// `POST /v1/kv/{bucket}/{key}`.
-pub(crate) async fn post<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn post(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: Parts,
@@ -170,7 +170,7 @@ pub(crate) async fn post<S: Service>(
     let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
     let (to, provenance) = (text("to", to)?, parameters::provenance(&lineage)?);
     let (options, refusal) = match expiry {
-        Some(expiry) => (expiry.add_anyway(options), expiry.refusal(op.past()?)),
+        Some(expiry) => (expiry.add_to(options), expiry.refusal(op.past()?)),
         None => (options, None),
     };
     refuse_meta(&head.headers)?;
@@ -178,16 +178,15 @@ pub(crate) async fn post<S: Service>(
         write_headers::require_length(&head)?;
     }
     let token = headers::context(&head.headers)?;
-    let session = headers::Session::of(&head.headers)?;
+    let session = headers::session(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
     let keyed = Keyed::of(&head);
     drop(head);
-    let server = &connection.server;
     let limit = match op {
-        Op::Set => server.limits.max_value_bytes,
-        _ => MAX_ELEMENT_BYTES.min(server.limits.max_value_bytes),
+        Op::Set => connection.max_value_bytes(),
+        _ => MAX_ELEMENT_BYTES.min(connection.max_value_bytes()),
     };
-    let (value, _held) = body.read(limit, &server.gate).await?;
+    let (value, _held) = body.read(limit, connection.gate()).await?;
     let idempotency = match keyed {
         Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &value).await?,
         None => None,

@@ -14,12 +14,12 @@ use crate::{
     parameters::{self, invalid},
     problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
     response,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// `PUT`, `GET` and `DELETE /v1/consumers/{name}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     name: ConsumerName,
     verb: Verb,
     head: Parts,
@@ -29,7 +29,7 @@ pub(crate) async fn one<S: Service>(
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
-            let spec = parse(&name, &connection.read_document(body).await?)?;
+            let spec = parse(&name, &body.document(connection).await?)?;
             Request::PutConsumer(name, spec)
         }
         Verb::Delete => Request::DeleteConsumer(name),

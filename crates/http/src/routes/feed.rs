@@ -7,7 +7,8 @@ mod stream;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use annulus_coordinator::{Answer, ChangesPage, ChangesRequest, Failure, Reply, Request, Since};
+use annulus_coordinator::{ChangesPage, ChangesRequest, Failure, Request, Since};
+use annulus_gateway::{Entered, Held, LONGEST_WAIT, Transport as _, expect_page};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
@@ -19,26 +20,16 @@ use self::{
     format::Format,
     stream::Stream,
 };
-use super::unexpected;
 use crate::{
     activity::Phase,
-    gate::{Entered, Feeding, PageMemory},
     headers,
-    problem::{Handled, INVALID_HEADER, OVERLOADED, Problem},
+    problem::{Handled, INVALID_HEADER, Problem},
     response::{self, Body, Response},
-    state::{Connection, Server, Service},
+    state::{Connection, Server},
 };
 
-/// One request to the node waits this long at most. If the client leaves, the node still waits for this time.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(10);
-
 /// `GET /v1/changes/{bucket}`.
-pub(crate) async fn read<S: Service>(
-    connection: &Rc<Connection<S>>,
-    bucket: Bucket,
-    head: Parts,
-    entered: Entered,
-) -> Handled {
+pub(crate) async fn read(connection: &Rc<Connection>, bucket: Bucket, head: Parts, entered: Entered) -> Handled {
     headers::refuse_session(&head.headers)?;
     if head.headers.contains_key(response::CONTEXT) {
         return Err(INVALID_HEADER.because("a feed has no Annulus-Context; send the token of the last page as `since`"));
@@ -58,9 +49,9 @@ pub(crate) async fn read<S: Service>(
     }
     let feeding = match mode {
         Mode::Page => None,
-        Mode::Poll(_) | Mode::Stream(_) => Some(open(server)?),
+        Mode::Poll(_) | Mode::Stream(_) => Some(connection.enter_feed()?),
     };
-    let mut memory = page_memory(server)?;
+    let mut memory = connection.gate().page()?;
     // The first page never waits. So an error can still set the HTTP status, and a stream with `since=now` begins with a token.
     let mut page = match connection.ask(Request::Changes(request.clone())).await {
         Err(Failure::FeedTokenTooOld { .. }) if is_named => return Err(consumer::too_old()),
@@ -78,7 +69,7 @@ pub(crate) async fn read<S: Service>(
         }
         (Mode::Poll(timeout), _) => {
             if page.events.is_empty() {
-                memory = server.gate.later_page();
+                memory = server.gateway.gate.later_page();
             }
             page = first_change(connection, &mut request, page, timeout).await?;
             whole(server, &request, &page, (format, start), memory)
@@ -125,37 +116,9 @@ fn respond(body: Body, format: Format) -> Response {
     response
 }
 
-/// Admits a request that waits for changes.
-pub(super) fn open<S: Service>(server: &Server<S>) -> Result<Feeding, Problem> {
-    server.gate.feed().ok_or_else(|| {
-        let limit = server.limits.max_feeds();
-        let detail = format!(
-            "{limit} requests wait for changes on this node, which is the most that it allows; nothing was done, so close some \
-             or use another node"
-        );
-        OVERLOADED.because(detail).fact("limit", limit).fact("outcome", "none")
-    })
-}
-
-/// Reserves memory for the first page.
-pub(super) fn page_memory<S: Service>(server: &Server<S>) -> Result<PageMemory, Problem> {
-    server.gate.page().ok_or_else(|| {
-        let detail = "other clients have asked for changes and do not read them; nothing was skipped, so send the request again, or use another node";
-        OVERLOADED.because(detail).fact("outcome", "none")
-    })
-}
-
-/// The page in the node's reply.
-pub(super) fn expect_page(reply: Reply) -> Result<Arc<ChangesPage>, Problem> {
-    match reply? {
-        Answer::Changes(page) => Ok(page),
-        _ => Err(unexpected()),
-    }
-}
-
 /// Continues after `page` until there is an event, or `timeout` is over, or the node begins to stop.
-async fn first_change<S: Service>(
-    connection: &Rc<Connection<S>>,
+async fn first_change(
+    connection: &Rc<Connection>,
     request: &mut ChangesRequest,
     mut page: Arc<ChangesPage>,
     timeout: Duration,
@@ -183,15 +146,15 @@ async fn first_change<S: Service>(
 }
 
 /// A body with one page.
-fn whole<S: Service>(
-    server: &Server<S>,
+fn whole(
+    server: &Server,
     request: &ChangesRequest,
     page: &ChangesPage,
     (format, start): (Format, Bytes),
-    memory: PageMemory,
+    memory: Held,
 ) -> Body {
     server.metrics.feed_events(page.events.len());
-    let events = format.events(page, &request.values, server.gate.later_page());
+    let events = format.events(page, &request.values, server.gateway.gate.later_page());
     let parts: [Bytes; 3] = [start, events, format.token_of(page)];
     Body::full(memory.hold(parts.concat().into()))
 }

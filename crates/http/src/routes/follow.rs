@@ -6,27 +6,27 @@ use annulus_causality::DecodeError;
 use annulus_coordinator::{
     Answer, FOLLOW_MEDIA_TYPE, FollowRequest, InventoryRequest, PROTOCOL, Request, UPGRADE_STEP, pack,
 };
+use annulus_gateway::{Entered, Transport as _};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
-use super::{feed, unexpected};
+use super::unexpected;
 use crate::{
     body::RequestBody,
-    gate::Entered,
     parameters::{self, invalid},
     problem::{Handled, NOT_READY, Problem},
     response::{self, Body, Response},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Room for the most keys that a request may name, each as long as a key can be.
 const MAX_REQUEST_BYTES: usize = 1100 << 10;
 
 /// `POST /v1/follow`.
-pub(crate) async fn inventory<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+pub(crate) async fn inventory(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     parameters::none(head.uri.query())?;
-    let (body, _held) = body.read(MAX_REQUEST_BYTES, &connection.server.gate).await?;
+    let (body, _held) = body.read(MAX_REQUEST_BYTES, connection.gate()).await?;
     let request = InventoryRequest::decode(body).map_err(unknown_request)?;
     match connection.ask(Request::Inventory(Box::new(request))).await? {
         Answer::Inventory(inventory) => Ok(respond(pack(inventory.encode()).into())),
@@ -36,8 +36,8 @@ pub(crate) async fn inventory<S: Service>(connection: &Rc<Connection<S>>, head: 
 }
 
 /// `POST /v1/follow/{bucket}`.
-pub(crate) async fn page<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn page(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     head: Parts,
     body: RequestBody,
@@ -45,10 +45,10 @@ pub(crate) async fn page<S: Service>(
 ) -> Handled {
     parameters::none(head.uri.query())?;
     let server = &connection.server;
-    let (body, _held) = body.read(MAX_REQUEST_BYTES, &server.gate).await?;
+    let (body, _held) = body.read(MAX_REQUEST_BYTES, connection.gate()).await?;
     let request = FollowRequest::decode(bucket, body).map_err(unknown_request)?;
-    let _feeding = feed::open(server)?;
-    let memory = feed::page_memory(server)?;
+    let _feeding = connection.enter_feed()?;
+    let memory = connection.gate().page()?;
     drop(entered);
     let reply = connection
         .wait_for(connection.ask(Request::Follow(Box::new(request))))

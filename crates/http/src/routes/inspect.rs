@@ -15,14 +15,14 @@ use crate::{
     problem::{Handled, OVERLOADED},
     recording,
     response::{self, Body},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Only the latest versions of an owner are listed. A set has one for each element.
 const MAX_VERSIONS: usize = 1024;
 
 /// `GET /v1/explain/{bucket}/{key}`.
-pub(crate) async fn key<S: Service>(connection: &Rc<Connection<S>>, bucket: Bucket, key: Key, head: Parts) -> Handled {
+pub(crate) async fn key(connection: &Rc<Connection>, bucket: Bucket, key: Key, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
     let request = Request::ExplainKey(bucket.clone(), key.clone());
     let Answer::Explanation(explanation) = connection.ask(request).await? else {
@@ -94,7 +94,7 @@ pub(super) fn events(view: EventsView) -> api::ClusterEvents {
 }
 
 /// `GET /v1/recording`.
-pub(crate) async fn recording<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+pub(crate) async fn recording(connection: &Rc<Connection>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
     let busy = |_| {
         OVERLOADED

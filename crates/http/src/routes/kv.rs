@@ -4,29 +4,28 @@ use std::rc::Rc;
 
 use annulus_causality::{Version, revision_of};
 use annulus_coordinator::{Answer, Condition, Failure, Found, KeyRequest, NewValue, Operation, Options, Written};
+use annulus_gateway::{Entered, Past, Session, Watcher, WriteCondition};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
-use super::{strong, unexpected, wait};
+use super::{strong, unexpected};
 use crate::{
     body::RequestBody,
-    conditions::{self, ReadConditions, Selected, Verdict, WriteCondition},
-    expiry::Past,
-    gate::Entered,
-    headers::{self, Session},
+    conditions::{self, ReadConditions, Selected, Verdict},
+    headers,
     idempotency::Keyed,
     lookup::Lookup as _,
-    parameters::{self, ReadParameters, Wanted},
+    parameters::{self, ReadParameters, Wanted, invalid},
     problem::{self, Handled, INVALID_CONTEXT, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
     range::WantedRange,
     response::{self, Body, Response},
     siblings::{self, Form},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// `GET` and `HEAD /v1/kv/{bucket}/{key}`.
-pub(crate) async fn read<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn read(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: &mut Parts,
@@ -35,7 +34,7 @@ pub(crate) async fn read<S: Service>(
     let ReadParameters { options, wanted, wait } = parameters::of_read(head.uri.query())?;
     let read = Read {
         conditions: ReadConditions::of(&head.headers)?,
-        session: Session::of(&head.headers)?,
+        session: headers::session(&head.headers)?,
         form: Form::of(&head.headers),
         range: WantedRange::of(head),
         has_context: head.headers.has(response::CONTEXT),
@@ -45,14 +44,48 @@ pub(crate) async fn read<S: Service>(
     response::recycle(head);
     match wait {
         None => read.answer(connection, bucket, key).await,
-        Some(wait) => Box::pin(wait::until_changed(connection, (bucket, key), read, wait, entered)).await,
+        Some(_) if !read.conditions.has_known_values() => {
+            let detail = "it needs the header If-None-Match, with the ETag of the last response; one without a value has an ETag, too";
+            Err(invalid("wait", detail))
+        }
+        Some(wait) => {
+            let address = (&bucket, &key);
+            Box::pin(connection.until_changed(address, Watching(read, connection, address), wait, entered)).await
+        }
+    }
+}
+
+/// A read with `?wait=`. It is answered as soon as the value no longer matches `If-None-Match`.
+struct Watching<'a>(Read, &'a Rc<Connection>, (&'a Bucket, &'a Key));
+
+impl Watcher for Watching<'_> {
+    type Response = Response;
+    type Error = Problem;
+
+    async fn read(&self) -> Handled {
+        let Watching(read, connection, (bucket, key)) = self;
+        read.clone()
+            .answer(connection, Bucket::clone(bucket), Key::clone(key))
+            .await
+    }
+
+    fn is_known(&self, response: &Response) -> bool {
+        match response.status() {
+            StatusCode::NOT_FOUND => self.knows(None),
+            status => status == StatusCode::NOT_MODIFIED,
+        }
+    }
+
+    fn knows(&self, etag: Option<u128>) -> bool {
+        let conditions = &self.0.conditions;
+        etag.map_or_else(|| conditions.know_absence(), |etag| conditions.know(etag))
     }
 }
 
 /// What a client wants to know about a key.
 #[derive(Clone)]
-pub(super) struct Read {
-    pub(super) conditions: ReadConditions,
+struct Read {
+    conditions: ReadConditions,
     session: Session,
     form: Form,
     range: Option<WantedRange>,
@@ -64,7 +97,7 @@ pub(super) struct Read {
 
 impl Read {
     /// Reads the key once.
-    pub(super) async fn answer<S: Service>(self, connection: &Rc<Connection<S>>, bucket: Bucket, key: Key) -> Handled {
+    async fn answer(self, connection: &Rc<Connection>, bucket: Bucket, key: Key) -> Handled {
         let mut request = KeyRequest {
             bucket: bucket.clone(),
             key: key.clone(),
@@ -73,7 +106,7 @@ impl Read {
             seen: None,
             idempotency: None,
         };
-        let turns = &connection.server.gate.read_turns;
+        let turns = &connection.gate().read_turns;
         let turn = if turns.are_needed() {
             Some(Box::pin(turns.wait(&mut request.options.timeout)).await?)
         } else {
@@ -117,8 +150,8 @@ impl Read {
 ///
 /// An `async fn` would copy the request into its future, and out again.
 #[inline]
-pub(super) fn ask<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) fn ask(
+    connection: &Rc<Connection>,
     session: Session,
     request: KeyRequest,
 ) -> impl Future<Output = Result<Answer, Problem>> {
@@ -135,7 +168,7 @@ pub(super) fn ask<S: Service>(
     }
 }
 
-fn problem_of(failure: Failure, condition: Option<Condition>, continues_session: bool) -> Problem {
+pub(super) fn problem_of(failure: Failure, condition: Option<Condition>, continues_session: bool) -> Problem {
     match (failure, condition) {
         (Failure::ConditionFailed { etag, region }, Some(condition)) => {
             conditions::failed(&condition, etag).in_region(region.as_deref())
@@ -306,8 +339,8 @@ pub(crate) fn no_such_key(bucket: &Bucket, key: &Key) -> Problem {
 }
 
 /// `PUT /v1/kv/{bucket}/{key}`.
-pub(crate) async fn put<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn put(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: &mut Parts,
@@ -316,13 +349,12 @@ pub(crate) async fn put<S: Service>(
     let (options, expiry) = parameters::put_options(head.uri.query())?;
     let condition = conditions::of_write(&head.headers)?;
     let token = headers::context(&head.headers)?;
-    let session = Session::of(&head.headers)?;
+    let session = headers::session(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
     let meta = headers::meta(&head.headers)?;
     let keyed = Keyed::of(head);
     response::recycle(head);
-    let server = &connection.server;
-    let (value, _held) = body.read(server.limits.max_value_bytes, &server.gate).await?;
+    let (value, _held) = body.read(connection.max_value_bytes(), connection.gate()).await?;
     let idempotency = match keyed {
         Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), &value)).await?,
         None => None,
@@ -346,7 +378,7 @@ pub(crate) async fn put<S: Service>(
             token,
             condition,
         },
-        options: expiry.map_or(options, |expiry| expiry.add_anyway(options)),
+        options: expiry.map_or(options, |expiry| expiry.add_to(options)),
         seen: None,
         idempotency,
     };
@@ -354,16 +386,11 @@ pub(crate) async fn put<S: Service>(
 }
 
 /// `DELETE /v1/kv/{bucket}/{key}`.
-pub(crate) async fn delete<S: Service>(
-    connection: &Rc<Connection<S>>,
-    bucket: Bucket,
-    key: Key,
-    head: &mut Parts,
-) -> Handled {
+pub(crate) async fn delete(connection: &Rc<Connection>, bucket: Bucket, key: Key, head: &mut Parts) -> Handled {
     let options = parameters::options(head.uri.query())?;
     let condition = conditions::of_write(&head.headers)?;
     let token = headers::context(&head.headers)?;
-    let session = Session::of(&head.headers)?;
+    let session = headers::session(&head.headers)?;
     let keyed = Keyed::of(head);
     response::recycle(head);
     let idempotency = match keyed {
@@ -387,72 +414,41 @@ pub(crate) async fn delete<S: Service>(
 }
 
 /// The condition that the node checks, or the refusal of a date that does not hold.
-pub(super) async fn resolve_condition<S: Service>(
-    connection: &Rc<Connection<S>>,
+async fn resolve_condition(
+    connection: &Rc<Connection>,
     condition: WriteCondition,
     address: (&Bucket, &Key),
     options: Options,
-) -> Result<(Option<Condition>, Option<Box<Problem>>), Problem> {
+) -> Result<(Option<Condition>, Option<Box<Failure>>), Problem> {
     match condition {
         WriteCondition::Node(condition) => Ok((condition, None)),
         // Boxed, because it is rare.
-        WriteCondition::UnmodifiedSince(date) => Box::pin(unmodified_since(connection, date, address, options)).await,
-    }
-}
-
-/// What the key holds now, for what the node cannot do by itself.
-pub(super) async fn find<S: Service>(
-    connection: &Rc<Connection<S>>,
-    (bucket, key): (&Bucket, &Key),
-    (options, session): (Options, Session),
-) -> Result<Found, Problem> {
-    let request = KeyRequest {
-        bucket: bucket.clone(),
-        key: key.clone(),
-        operation: Operation::Get,
-        options,
-        seen: None,
-        idempotency: None,
-    };
-    let mut answer = ask(connection, session, request).await;
-    take_session(&mut answer);
-    match answer.map_err(|problem| about(problem, bucket, key))? {
-        Answer::Found(found) => Ok(found),
-        _ => Err(unexpected()),
-    }
-}
-
-/// Compares a date with what the key holds now, and then lets the entity tag of that guard the write. The node compares no dates.
-async fn unmodified_since<S: Service>(
-    connection: &Rc<Connection<S>>,
-    date: u64,
-    address: (&Bucket, &Key),
-    options: Options,
-) -> Result<(Option<Condition>, Option<Box<Problem>>), Problem> {
-    let found = find(connection, address, (options, Session::No)).await?;
-    if found.versions.is_empty() {
-        Ok((Some(Condition::Absent), None))
-    } else if conditions::modified(&found.versions) <= date {
-        Ok((Some(Condition::Match(vec![found.etag])), None))
-    } else if revision_of(found.etag).is_some() {
-        Ok((None, Some(Box::new(problem::condition_failed(Some(found.etag))))))
-    } else {
-        Err(problem::condition_failed(Some(found.etag)))
+        WriteCondition::UnmodifiedSince(date) => {
+            match Box::pin(connection.unmodified_since(date, address, options)).await {
+                Ok((condition, refusal)) => Ok((condition, refusal.map(Box::new))),
+                Err(refusal) => Err(about(refusal.into(), address.0, address.1)),
+            }
+        }
     }
 }
 
 /// Does a write. With a `refusal`, only the retry of a write that was done succeeds.
-pub(super) async fn write<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) async fn write(
+    connection: &Rc<Connection>,
     request: KeyRequest,
     session: Session,
-    refusal: Option<Box<Problem>>,
+    refusal: Option<Box<Failure>>,
 ) -> Handled {
     if let Some(refusal) = refusal {
         return Box::pin(strong::refuse_unless_done(connection, request, session, *refusal)).await;
     }
     let (bucket, key) = (request.bucket.clone(), request.key.clone());
-    let mut answer = ask(connection, session, request).await;
+    written(ask(connection, session, request).await, (&bucket, &key))
+}
+
+/// The response to a write.
+#[inline]
+pub(super) fn written(mut answer: Result<Answer, Problem>, (bucket, key): (&Bucket, &Key)) -> Handled {
     let session = take_session(&mut answer);
     match answer {
         Ok(Answer::Written(written)) => {
@@ -463,7 +459,7 @@ pub(super) async fn write<S: Service>(
             Ok(response)
         }
         Ok(_) => Err(unexpected()),
-        Err(problem) => Err(about(problem, &bucket, &key)),
+        Err(problem) => Err(about(problem, bucket, key)),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     parameters::{self, invalid},
     problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
     response::{self, Body, seconds},
-    state::{Connection, Service},
+    state::Connection,
     target::refuse_dots,
 };
 
@@ -44,8 +44,8 @@ const SHOWN_ONLY: [&str; 17] = [
 ];
 
 /// `PUT`, `POST`, `GET` and `DELETE /v1/links/{name}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     name: LinkName,
     verb: Verb,
     head: Parts,
@@ -57,14 +57,14 @@ pub(crate) async fn one<S: Service>(
     let request = match verb {
         Verb::Put => {
             accept_json(&head.headers)?;
-            let spec = parse(&name, &connection.read_document(body).await?)?;
+            let spec = parse(&name, &body.document(connection).await?)?;
             LinkRequest::Put(name, spec)
         }
         Verb::Post => {
             let [op, keep] = parameters::parse(head.uri.query(), ["op", "keep"])?;
             let request = operation(name, op.as_deref(), keep.as_deref())?;
             let [op, keep] = [&op, &keep].map(|word| word.as_deref().map(String::from_utf8_lossy));
-            connection.note_parameters(&serde_json::json!({ "op": op, "keep": keep }));
+            connection.note_document(serde_json::json!({ "op": op, "keep": keep }).to_string().into());
             request
         }
         Verb::Delete => return remove(connection, name).await,
@@ -78,7 +78,7 @@ pub(crate) async fn one<S: Service>(
 }
 
 /// Both the `204` and the `404` of a repeated request name the nodes that may still run the link.
-async fn remove<S: Service>(connection: &Rc<Connection<S>>, name: LinkName) -> Handled {
+async fn remove(connection: &Rc<Connection>, name: LinkName) -> Handled {
     let request = Request::Links(Box::new(LinkRequest::Remove(name.clone())));
     let (was_gone, unreached) = match connection.ask(request).await? {
         Answer::Unlinked { was_gone, unreached } => (was_gone, unreached),

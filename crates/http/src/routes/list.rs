@@ -15,11 +15,11 @@ use crate::{
     parameters::{self, invalid, text},
     problem::{Handled, Problem, json_bytes},
     response,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// `GET /v1/kv/{bucket}`.
-pub(crate) async fn page<S: Service>(connection: &Rc<Connection<S>>, bucket: Bucket, head: Parts) -> Handled {
+pub(crate) async fn page(connection: &Rc<Connection>, bucket: Bucket, head: Parts) -> Handled {
     let request = parse(bucket, head.uri.query())?;
     headers::refuse_session(&head.headers)?;
     drop(head);

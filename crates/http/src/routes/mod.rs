@@ -21,11 +21,5 @@ mod replace;
 mod ring_changes;
 pub(crate) mod strong;
 mod touch;
-mod wait;
 
-use crate::problem::{Problem, UNEXPECTED_ANSWER};
-
-/// The node's answer does not match the request. This is a bug, but the client still gets a response.
-fn unexpected() -> Problem {
-    UNEXPECTED_ANSWER.because("the node's answer does not match the request; this is a bug, please report it")
-}
+use crate::problem::unexpected;

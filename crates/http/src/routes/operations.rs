@@ -3,19 +3,20 @@
 use std::rc::Rc;
 
 use annulus_api::{OPENAPI, Status, routes::Resource};
-use annulus_coordinator::{Answer, Failure};
+use annulus_coordinator::Failure;
+use annulus_gateway::Refusal;
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{console, unexpected};
 use crate::{
     parameters,
-    problem::{Handled, NOT_READY, not_ready},
+    problem::{Handled, not_ready},
     response::{self, Body, Response},
-    state::{Connection, Service},
+    state::Connection,
     target::Target,
 };
 
-pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, target: &Target, head: &Parts) -> Handled {
+pub(crate) async fn handle(connection: &Rc<Connection>, target: &Target, head: &Parts) -> Handled {
     target.verb(&head.method)?;
     if target.resource != Resource::Console {
         parameters::none(head.uri.query())?;
@@ -35,17 +36,12 @@ pub(crate) async fn handle<S: Service>(connection: &Rc<Connection<S>>, target: &
     }
 }
 
-/// Strangers learn only the status.
-async fn ready<S: Service>(connection: &Connection<S>) -> Handled {
-    let is_known = connection.identify().is_ok();
+async fn ready(connection: &Connection) -> Handled {
     match connection.readiness().await {
-        Ok(Answer::Ready { warning }) => Ok(status("ready", warning.filter(|_| is_known))),
-        Ok(_) => Err(unexpected()),
-        Err(Failure::NotReady { reason }) if is_known => {
+        Err(Refusal::Failed(Failure::NotReady { reason })) => {
             Err(not_ready(format!("this node does not serve: {reason}"), reason))
         }
-        Err(failure) if is_known => Err(failure.into()),
-        Err(_) => Err(NOT_READY.because("this node does not serve; the reason is told only to clients that it knows")),
+        warning => Ok(status("ready", warning?)),
     }
 }
 
@@ -54,15 +50,8 @@ fn status(status: &str, warning: Option<String>) -> Response {
     response::json(StatusCode::OK, &Status { status, warning })
 }
 
-async fn metrics<S: Service>(connection: &Connection<S>) -> Handled {
-    let server = &connection.server;
-    let mut text = connection.metrics().await?;
-    if !text.is_empty() && !text.ends_with('\n') {
-        text.push('\n');
-    }
-    text.push_str(&server.metrics.render(&server.gate));
-    text.push_str(&server.security.metrics());
-    text.push_str(&server.usages.render());
+async fn metrics(connection: &Connection) -> Handled {
+    let text = connection.metrics().await? + &connection.server.metrics.render();
     let mut response = response::new(StatusCode::OK, Body::full(text));
     let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);

@@ -7,22 +7,21 @@ use annulus_causality::{
     Provenance, Replacement,
 };
 use annulus_coordinator::{Condition, KeyRequest, Operation};
+use annulus_gateway::WriteCondition;
 use annulus_ring::{Bucket, Key};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{buckets, change, kv};
+use super::{change, kv};
 use crate::{
     body::RequestBody,
-    conditions::{self, WriteCondition},
-    expiry,
-    headers::{self, Session},
+    conditions, expiry, headers,
     idempotency::Keyed,
     parameters::{self, invalid},
     problem::{Handled, INVALID_HEADER, LIMIT_REACHED, Problem, WRONG_OPERATION},
-    state::{Connection, Service},
+    state::Connection,
     write_headers,
 };
 
@@ -37,8 +36,8 @@ enum Shown {
     Binary { base64: String },
 }
 
-pub(super) async fn run<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) async fn run(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: Parts,
@@ -49,17 +48,16 @@ pub(super) async fn run<S: Service>(
     change::refuse_meta(&head.headers)?;
     write_headers::require_length(&head)?;
     let token = headers::context(&head.headers)?;
-    let (session, keyed) = (Session::of(&head.headers)?, Keyed::of(&head));
+    let (session, keyed) = (headers::session(&head.headers)?, Keyed::of(&head));
     drop(head);
-    let server = &connection.server;
-    let (document, _held) = body.read(MAX_BODY_BYTES, &server.gate).await?;
+    let (document, _held) = body.read(MAX_BODY_BYTES, connection.gate()).await?;
     let idempotency = match keyed {
         Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &document).await?,
         None => None,
     };
-    let declared = buckets::declared(connection, &bucket).await?;
-    let longest = server.limits.max_value_bytes;
-    let contents = match declared.map(|view| view.config.conflicts) {
+    let declared = connection.declared(&bucket).await?;
+    let longest = connection.max_value_bytes();
+    let contents = match declared.map(|config| config.conflicts) {
         Some(ConflictPolicy::Counter) => parts(&document, provenance)?,
         _ if provenance == Provenance::Copied => return Err(invalid("lineage", "only counters have one")),
         Some(ConflictPolicy::Set) => elements(&document, longest)?,

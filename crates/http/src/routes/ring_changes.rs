@@ -12,7 +12,7 @@ use crate::{
     body::RequestBody,
     parameters,
     problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The members of a change.
@@ -32,25 +32,21 @@ const MEMBERS: [&str; 12] = [
 ];
 
 /// `POST /v1/cluster/plan`.
-pub(crate) async fn plan<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+pub(crate) async fn plan(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     let spec = read(connection, &head, body).await?;
     respond(StatusCode::OK, connection.ask(Request::PlanRing(spec)).await?)
 }
 
 /// `POST /v1/cluster/changes`.
-pub(crate) async fn begin<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+pub(crate) async fn begin(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     let spec = read(connection, &head, body).await?;
     respond(StatusCode::ACCEPTED, connection.ask(Request::ChangeRing(spec)).await?)
 }
 
-async fn read<S: Service>(
-    connection: &Rc<Connection<S>>,
-    head: &Parts,
-    body: RequestBody,
-) -> Result<api::RingChange, Problem> {
+async fn read(connection: &Rc<Connection>, head: &Parts, body: RequestBody) -> Result<api::RingChange, Problem> {
     parameters::none(head.uri.query())?;
     accept_json(&head.headers)?;
-    let members: Map<String, Value> = serde_json::from_slice(&connection.read_document(body).await?)
+    let members: Map<String, Value> = serde_json::from_slice(&body.document(connection).await?)
         .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
     if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&name.as_str())) {
         let detail = format!(

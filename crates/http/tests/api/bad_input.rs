@@ -1,8 +1,8 @@
 //! Invalid requests are refused before they reach the node.
 
-use annulus_http::Limits;
+use annulus_gateway::GateLimits;
 
-use crate::support::{Server, test, test_with};
+use crate::support::{Server, test, test_within};
 
 #[test]
 fn invalid_key_or_bucket_is_refused() {
@@ -145,10 +145,10 @@ fn unknown_repeated_and_invalid_parameters_are_refused() {
 
 #[test]
 fn too_large_value_is_refused_before_it_is_read() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_value_bytes: 1000,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut client = server.connect().await;
@@ -169,10 +169,10 @@ fn too_large_value_is_refused_before_it_is_read() {
 
 #[test]
 fn client_can_read_the_refusal_after_sending_a_too_large_value() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_value_bytes: 1000,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             server

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use annulus_coordinator::{Level, Operation};
-use annulus_http::Limits;
+use annulus_gateway::GateLimits;
 use serde_json::{Value, json};
 
-use crate::support::{Response, test, test_with};
+use crate::support::{Response, test, test_within};
 
 fn lines(response: &Response) -> Vec<Value> {
     assert_eq!(response.header("content-type"), Some("application/x-ndjson"));
@@ -147,10 +147,10 @@ fn invalid_line_does_not_affect_other_lines() {
 
 #[test]
 fn too_long_line_does_not_affect_the_next() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_value_bytes: 1000,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let put = |text: String| format!(r#"{{"op":"put","bucket":"b","key":"k","text":"{text}"}}"#);

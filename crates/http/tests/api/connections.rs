@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use annulus_gateway::GateLimits;
 use annulus_http::Limits;
 
-use crate::support::{Server, test, test_with};
+use crate::support::{Server, test, test_with, test_within};
 
 /// Limits with timeouts that are short enough to wait for in a test.
 fn short() -> Limits {
@@ -184,10 +185,10 @@ fn drain_closes_idle_connections_and_finishes_requests() {
 
 #[test]
 fn requests_above_the_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_inflight_requests: 1,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut busy = server.connect().await;
@@ -244,10 +245,10 @@ fn a_refused_client_that_has_left_takes_up_no_connection() {
 
 #[test]
 fn bodies_above_the_memory_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_inflight_bytes: 1000,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut half = server.connect().await;
@@ -269,10 +270,10 @@ fn bodies_above_the_memory_limit_are_refused() {
 
 #[test]
 fn connections_above_the_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_connections: 1,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut first = server.connect().await;
@@ -331,12 +332,12 @@ fn disconnected_client_leaves_nothing_behind() {
 #[test]
 fn a_client_that_does_not_read_a_large_value_delays_other_reads_only_for_a_moment() {
     const BYTES: usize = 16 << 20;
-    let limits = Limits {
+    let gate = GateLimits {
         max_value_bytes: BYTES,
         max_inflight_bytes: BYTES,
-        ..Limits::default()
+        ..GateLimits::default()
     };
-    test_with(limits, async |server| {
+    test_within(gate, async |server| {
         assert_eq!(server.ask("PUT /v1/kv/b/k", &vec![0; BYTES]).await.status, 204);
         let mut slow = server.connect().await;
         slow.request("GET /v1/kv/b/k", b"").await;

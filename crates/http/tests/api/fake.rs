@@ -9,6 +9,7 @@ use std::{
     collections::BTreeMap,
     pin::Pin,
     rc::Rc,
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -19,10 +20,10 @@ use annulus_coordinator::{
     KeyRequest, Level, ListRequest, Mode, NewValue, Operation, Outcome, Page, RegionView, Reply, Request, Spread,
     Traffic, TrafficView, Written,
 };
-use annulus_http::Service;
+use annulus_gateway::Service;
 use annulus_ring::{Bucket, Key, Placement};
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use self::{changes::Changes, consumers::Consumers, strong::Strong};
 
@@ -78,33 +79,62 @@ impl Permits {
     }
 }
 
-impl Service for Fake {
-    fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
+thread_local! {
+    /// The node of the test that runs on this thread.
+    pub(crate) static NODE: RefCell<Rc<Fake>> = RefCell::default();
+}
+
+/// Leads to [`NODE`].
+pub(crate) struct OnThisThread;
+
+/// A channel that already has its value.
+pub(crate) fn sent<T>(value: T) -> oneshot::Receiver<T> {
+    let (sender, receiver) = oneshot::channel();
+    let _ = sender.send(value);
+    receiver
+}
+
+impl Service for OnThisThread {
+    fn call(&self, request: Request) -> oneshot::Receiver<Reply> {
+        let mut reply = NODE.with_borrow(|node| node.call(request));
+        if let Poll::Ready(reply) = reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return sent(reply);
+        }
+        let (mut answer, answered) = oneshot::channel();
+        tokio::task::spawn_local(async move {
+            tokio::select! {
+                reply = reply => drop(answer.send(reply)),
+                () = answer.closed() => {}
+            }
+        });
+        answered
+    }
+
+    fn is_overloaded(&self) -> bool {
+        NODE.with_borrow(|node| node.pause.get().is_some())
+    }
+
+    fn refuse(&self) -> Duration {
+        NODE.with_borrow(|node| node.pause.get().unwrap_or(Duration::from_secs(1)))
+    }
+
+    fn metrics(&self) -> oneshot::Receiver<String> {
+        sent("# HELP fake_up Whether it is there.\n# TYPE fake_up gauge\nfake_up 1\n".to_owned())
+    }
+}
+
+impl Fake {
+    fn call(&self, request: Request) -> Pin<Box<dyn Future<Output = Reply>>> {
         self.requests.borrow_mut().push(request.clone());
-        let answer: Pin<Box<dyn Future<Output = Reply>>> = match request {
+        match request {
             Request::Changes(request) => match failure(request.bucket.as_str()) {
                 Some(failure) => Box::pin(std::future::ready(Err(failure))),
                 None => Box::pin(Rc::clone(&self.changes).answer(request)),
             },
             request => Box::pin(self.answer(request)),
-        };
-        answer
+        }
     }
 
-    fn is_overloaded(&self) -> bool {
-        self.pause.get().is_some()
-    }
-
-    fn refuse(&self) -> Duration {
-        self.pause.get().unwrap_or(Duration::from_secs(1))
-    }
-
-    fn metrics(&self) -> impl Future<Output = String> + 'static {
-        std::future::ready("# HELP fake_up Whether it is there.\n# TYPE fake_up gauge\nfake_up 1\n".to_owned())
-    }
-}
-
-impl Fake {
     fn answer(&self, request: Request) -> impl Future<Output = Reply> + 'static {
         let slow = matches!(&request, Request::Key(request) if request.bucket.as_str() == "slow");
         let permits = Rc::clone(&self.permits);

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use annulus_coordinator::{ChangesRequest, Failure, MAX_CHANGES, Part, Request, Since, Values};
+use annulus_gateway::GateLimits;
 use annulus_http::Limits;
 use serde_json::{Value, json};
 
-use crate::support::{Client, Response, Server, test, test_with};
+use crate::support::{Client, Response, Server, test, test_with, test_within};
 
 /// A stream of changes, read line by line.
 struct Feed {
@@ -483,12 +484,12 @@ fn head_of_a_stream_has_no_body() {
 
 #[test]
 fn waiting_feeds_leave_room_for_other_requests() {
-    let limits = Limits {
+    let gate = GateLimits {
         max_inflight_requests: 1,
         max_connections: 6,
-        ..Limits::default()
+        ..GateLimits::default()
     };
-    test_with(limits, async |server| {
+    test_within(gate, async |server| {
         let stream = Feed::open(server, "GET /v1/changes/b?mode=stream").await;
         let mut polls = Vec::new();
         for _ in 0..2 {

@@ -1,8 +1,9 @@
 //! A test server on its own port, and a client that works on raw bytes.
 
-use std::{net::SocketAddr, rc::Rc};
+use std::{net::SocketAddr, rc::Rc, sync::Arc};
 
-use annulus_http::{Limits, serve};
+use annulus_gateway::{GateLimits, Gateway};
+use annulus_http::{Api, Limits, serve};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -11,7 +12,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::fake::Fake;
+use crate::fake::{Fake, NODE, OnThisThread};
 
 /// A running server.
 pub(crate) struct Server {
@@ -28,19 +29,28 @@ pub(crate) fn test(body: impl AsyncFnOnce(&mut Server)) {
 
 /// Runs a test against a server with these limits.
 pub(crate) fn test_with(limits: Limits, body: impl AsyncFnOnce(&mut Server)) {
+    test_with_both(limits, GateLimits::default(), body);
+}
+
+/// Runs a test against a server with these limits of the gate.
+pub(crate) fn test_within(gate: GateLimits, body: impl AsyncFnOnce(&mut Server)) {
+    test_with_both(Limits::default(), gate, body);
+}
+
+pub(crate) fn test_with_both(limits: Limits, gate: GateLimits, body: impl AsyncFnOnce(&mut Server)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let mut server = Server::start(limits).await;
+        let mut server = Server::start(limits, gate).await;
         body(&mut server).await;
         server.stop().await;
     });
 }
 
 impl Server {
-    async fn start(limits: Limits) -> Server {
+    async fn start(limits: Limits, gate: GateLimits) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let node = Rc::new(Fake::default());
@@ -48,7 +58,9 @@ impl Server {
         let stop = async {
             let _ = stop.await;
         };
-        let serving = tokio::task::spawn_local(serve(listener, Rc::clone(&node), limits, stop));
+        NODE.set(Rc::clone(&node));
+        let api = Api::new(Gateway::new(OnThisThread, Arc::default(), gate), limits, Arc::default());
+        let serving = tokio::task::spawn_local(serve(listener, api, stop));
         Server {
             address,
             node,

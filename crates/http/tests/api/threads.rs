@@ -1,31 +1,24 @@
 //! Serving clients on several threads.
 
-use std::{future, num::NonZeroUsize, thread, time::Duration};
+use std::{num::NonZeroUsize, sync::Arc, thread};
 
 use annulus_coordinator::{Answer, Reply, Request};
-use annulus_http::{Limits, Service, serve_on_threads};
+use annulus_gateway::{GateLimits, Gateway, Service};
+use annulus_http::{Api, Limits, serve_on_threads};
+use tokio::sync::oneshot;
 
-use crate::support::Client;
+use crate::{fake::sent, support::Client};
 
 /// Says which thread serves a connection.
-#[derive(Clone)]
 struct NamesThread;
 
 impl Service for NamesThread {
-    fn call(&self, _: Request) -> impl Future<Output = Reply> + 'static {
-        future::ready(Ok(Answer::Ready { warning: None }))
+    fn call(&self, _: Request) -> oneshot::Receiver<Reply> {
+        sent(Ok(Answer::Ready { warning: None }))
     }
 
-    fn is_overloaded(&self) -> bool {
-        false
-    }
-
-    fn refuse(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn metrics(&self) -> impl Future<Output = String> + 'static {
-        future::ready(format!("{:?}", thread::current().id()))
+    fn metrics(&self) -> oneshot::Receiver<String> {
+        sent(format!("{:?}\n", thread::current().id()))
     }
 }
 
@@ -38,16 +31,18 @@ fn several_threads_take_connections_in_turn_and_share_the_limits() {
 async fn run() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
-    let limits = Limits {
+    let gate = GateLimits {
         max_connections: 4,
-        ..Limits::default()
+        ..GateLimits::default()
     };
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let stopped = async {
         let _ = stopped.await;
     };
     let threads = NonZeroUsize::new(2).expect("not 0");
-    let serving = tokio::spawn(serve_on_threads(listener, NamesThread, limits, threads, stopped));
+    let gateway = Gateway::new(NamesThread, Arc::default(), gate);
+    let api = Api::new(gateway, Limits::default(), Arc::default());
+    let serving = tokio::spawn(serve_on_threads(listener, api, threads, stopped));
     let (mut clients, mut names) = (Vec::new(), Vec::new());
     for _ in 0..4 {
         let mut client = Client::connect(address).await;

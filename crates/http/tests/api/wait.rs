@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus_coordinator::{Failure, Request};
-use annulus_http::Limits;
+use annulus_gateway::GateLimits;
 
-use crate::support::{Client, Server, test, test_with};
+use crate::support::{Client, Server, test, test_within};
 
 const HEAD: &str = "GET /v1/kv/b/k?wait=9s";
 
@@ -37,11 +37,11 @@ fn last_wait(server: &Server) -> Duration {
 
 #[test]
 fn read_waits_until_the_value_changes() {
-    let limits = Limits {
+    let gate = GateLimits {
         max_inflight_requests: 1,
-        ..Limits::default()
+        ..GateLimits::default()
     };
-    test_with(limits, async |server| {
+    test_within(gate, async |server| {
         let (mut client, _) = wait_for_change(server).await;
         let reads_before = reads(server);
         server.put("/v1/kv/b/k2", b"x").await;

@@ -11,21 +11,20 @@ use http::{HeaderValue, StatusCode, request::Parts};
 use super::{ResultLine, Revised, operation, respond};
 use crate::{
     body::RequestBody,
-    conditions,
-    headers::Session,
+    conditions, headers,
     idempotency::Keyed,
     limits::MAX_ATOMIC_BYTES,
     parameters::invalid,
     problem::{Handled, INVALID_CONTEXT, INVALID_PARAMETER, Problem, json_bytes},
     response::{self, Body, Response},
-    routes::{buckets, kv, unexpected},
+    routes::{kv, unexpected},
     siblings::Sibling,
-    state::{Connection, Service},
+    state::Connection,
     text, write_headers,
 };
 
-pub(super) async fn run<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) async fn run(
+    connection: &Rc<Connection>,
     head: Parts,
     body: RequestBody,
     timeout: Option<Duration>,
@@ -34,12 +33,11 @@ pub(super) async fn run<S: Service>(
     if head.headers.contains_key(response::CONTEXT) {
         return Err(INVALID_CONTEXT.because("a strong bucket has no Annulus-Context; give the lines an `if_match`"));
     }
-    let session = Session::of(&head.headers)?;
+    let session = headers::session(&head.headers)?;
     let keyed = Keyed::of(&head);
     drop(head);
-    let server = &connection.server;
-    let (body, _held) = body.read(MAX_ATOMIC_BYTES, &server.gate).await?;
-    let (mut transaction, mut refusal) = parse(&body, server.limits.max_value_bytes)?;
+    let (body, _held) = body.read(MAX_ATOMIC_BYTES, connection.gate()).await?;
+    let (mut transaction, mut refusal) = parse(&body, connection.max_value_bytes())?;
     transaction.timeout = timeout;
     if let Some(keyed) = keyed {
         let idempotency = keyed.complete(connection, (&transaction.bucket, b""), &body).await?;
@@ -57,7 +55,7 @@ pub(super) async fn run<S: Service>(
     let first_increment = first(|action| matches!(action, Action::Increment(_)));
     let writes = transaction.writes();
     if writes && first(|action| matches!(action, Action::Get)).is_some() {
-        server.gate.check_unsent()?;
+        connection.gate().check_unsent()?;
     }
     let reply = connection.ask(Request::Transaction(Box::new(transaction))).await;
     match (reply, refusal) {
@@ -66,12 +64,12 @@ pub(super) async fn run<S: Service>(
             if let Body::Full(answer) = response.body_mut() {
                 let unsent = std::mem::take(answer);
                 *answer = if writes {
-                    server.gate.unsent_anyway(unsent)
+                    connection.gate().unsent_anyway(unsent)
                 } else {
-                    server.gate.unsent(unsent)?
+                    connection.gate().unsent(unsent)?
                 };
             }
-            session.echo(response.headers_mut());
+            headers::echo(session, response.headers_mut());
             Ok(response)
         }
         (Ok(_), _) => Err(unexpected()),
@@ -85,15 +83,12 @@ pub(super) async fn run<S: Service>(
                 .fact("key", json_bytes(key.as_bytes())))
         }
         (Err(failure @ Failure::WrongOperation { .. }), _) => {
-            let view = buckets::declared(connection, &bucket).await.ok().flatten();
-            let view = view.filter(|view| view.config.placement.is_strong());
-            let at = view.and_then(|view| {
-                if view.config.conflicts.is_typed() {
-                    first_put
-                } else {
-                    first_increment
-                }
-            });
+            let config = connection.declared(&bucket).await.ok().flatten();
+            let at = match config.filter(|config| config.placement.is_strong()) {
+                Some(config) if config.conflicts.is_typed() => first_put,
+                Some(_) => first_increment,
+                None => None,
+            };
             Err(match at {
                 Some(at) => Problem::from(failure).in_line(at + 1),
                 None => failure.into(),
@@ -126,7 +121,7 @@ fn parse(body: &[u8], max_value_bytes: usize) -> Result<(Transaction, Option<Pro
         }
         if let Some(late) = late {
             line.condition = Some(Condition::Match(Vec::new()));
-            refusal.get_or_insert(late.in_line(number));
+            refusal.get_or_insert(Problem::from(late).in_line(number));
         }
         lines.push(line);
     }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::Provenance;
-use annulus_coordinator::{self as coordinator, Action, Condition, KeyRequest, Mode, NewValue, Operation, Options};
+use annulus_coordinator::{
+    self as coordinator, Action, Condition, Failure, KeyRequest, Mode, NewValue, Operation, Options,
+};
+use annulus_gateway::{Expiry, Past};
 use annulus_ring::{Bucket, Key, MAX_KEY_BYTES};
 use base64::{
     Engine as _,
@@ -15,8 +18,7 @@ use serde_json::{Value, value::RawValue};
 
 use crate::{
     conditions::{self, Tags},
-    expiry::{Expiry, Past},
-    headers,
+    expiry, headers,
     parameters::{self, invalid},
     problem::{
         INVALID_BUCKET, INVALID_JSON, INVALID_KEY, INVALID_PARAMETER, Problem, UNSUPPORTED_CONTENT_TYPE,
@@ -105,7 +107,7 @@ fn present<'de: 'l, 'l, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 }
 
 /// Parses a line into a request to the node. Also returns its refusal, if its time of expiry has passed.
-pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, Option<Problem>), Problem> {
+pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, Option<Failure>), Problem> {
     let line = Line::parse(line)?;
     let late = line.late()?;
     Ok((request(line, max_value_bytes)?, late))
@@ -115,7 +117,7 @@ pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, 
 pub(super) fn parse_atomic(
     line: &[u8],
     max_value_bytes: usize,
-) -> Result<(Bucket, coordinator::Line, Option<Problem>), Problem> {
+) -> Result<(Bucket, coordinator::Line, Option<Failure>), Problem> {
     let mut line = Line::parse(line)?;
     if line.timeout.is_some() {
         return Err(invalid(
@@ -229,15 +231,15 @@ impl Line<'_> {
             expires: None,
             is_stale: false,
         };
-        Ok(self.expiry()?.map_or(options, |expiry| expiry.add_anyway(options)))
+        Ok(self.expiry()?.map_or(options, |expiry| expiry.add_to(options)))
     }
 
     fn expiry(&self) -> Result<Option<Expiry>, Problem> {
-        Expiry::parse(self.ttl.as_deref(), self.expires.as_deref())
+        expiry::parse(self.ttl.as_deref(), self.expires.as_deref())
     }
 
     /// The refusal of a time of expiry that has passed.
-    fn late(&self) -> Result<Option<Problem>, Problem> {
+    fn late(&self) -> Result<Option<Failure>, Problem> {
         let Some(expiry) = self.expiry()? else {
             return Ok(None);
         };

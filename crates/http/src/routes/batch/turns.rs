@@ -17,8 +17,7 @@ use crate::{
     idempotency::Keyed,
     limits::MAX_KEYED_TAGS,
     problem::{EARLIER_LINE_FAILED, LIMIT_REACHED, Problem},
-    routes::buckets,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The lines of one batch that write.
@@ -80,9 +79,9 @@ impl Turns {
 
 impl Turn {
     /// Waits until the line may begin. Returns what lets the node recognise its retries. Only a strong bucket refuses a line.
-    pub(super) async fn begin<S: Service>(
+    pub(super) async fn begin(
         &mut self,
-        connection: &Rc<Connection<S>>,
+        connection: &Rc<Connection>,
         bucket: &Bucket,
     ) -> Result<Option<Box<Idempotency>>, Problem> {
         let refusal = match &mut self.after {
@@ -96,7 +95,7 @@ impl Turn {
             }
         };
         if let Some(refusal) = refusal
-            && buckets::is_strong(connection, bucket).await?
+            && connection.is_strong(bucket).await?
         {
             return Err(refusal.outcome(Outcome::None));
         }

@@ -8,7 +8,7 @@ use crate::{
     parameters::invalid,
     problem::{FEED_TOKEN_TOO_OLD, Problem},
     routes::unexpected,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The nodes no longer know all changes since the consumer's position.
@@ -20,8 +20,8 @@ pub(super) fn too_old() -> Problem {
 }
 
 /// Completes a request that names its consumer. `since` is [`Since::Now`] unless the client has a later position.
-pub(super) async fn resolve<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) async fn resolve(
+    connection: &Rc<Connection>,
     name: ConsumerName,
     request: &mut ChangesRequest,
 ) -> Result<(), Problem> {

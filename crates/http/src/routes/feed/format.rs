@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use annulus_causality::Version;
 use annulus_coordinator::{ChangesPage, Event, KeyEvent, KeyState, Removal, Served, Values};
+use annulus_gateway::Held;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
@@ -12,7 +13,6 @@ use serde_json::Value;
 
 use super::asked::last_event;
 use crate::{
-    gate::PageMemory,
     problem::{Problem, json_bytes},
     response,
     siblings::media_range,
@@ -54,7 +54,7 @@ impl Format {
     }
 
     /// The events of a page. Readers of the same page share them, and their memory.
-    pub(super) fn events(self, page: &ChangesPage, values: &Values, memory: PageMemory) -> Bytes {
+    pub(super) fn events(self, page: &ChangesPage, values: &Values, memory: Held) -> Bytes {
         match self {
             Format::Lines => page.lines.get_or_render(|| memory.hold(lines(&page.events, values))),
             Format::ServerSentEvents => page.server_sent.get_or_render(|| {
@@ -247,8 +247,7 @@ impl<'v> State<'v> {
 #[cfg(test)]
 mod tests {
     use annulus_coordinator::Rendered;
-
-    use crate::{gate::Gate, limits::Limits};
+    use annulus_gateway::{Gate, GateLimits};
 
     use super::*;
 
@@ -266,7 +265,7 @@ mod tests {
             lines: Rendered::default(),
             server_sent: Rendered::default(),
         };
-        let gate = Gate::new(&Limits::default());
+        let gate = Gate::new(GateLimits::default());
         let [first, second] = [(); 2].map(|()| Format::Lines.events(&page, &Values::LeftOut, gate.later_page()));
         assert_eq!(first.as_ptr(), second.as_ptr());
         let events = Format::ServerSentEvents.events(&page, &Values::LeftOut, gate.later_page());

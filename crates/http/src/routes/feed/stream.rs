@@ -7,23 +7,18 @@ use std::{
     collections::VecDeque,
     pin::Pin,
     rc::Rc,
-    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use annulus_coordinator::{ChangesPage, ChangesRequest, Reply, Request, Served, Since};
+use annulus_gateway::{Entered, Gate, Held, expect_page};
 use bytes::Bytes;
 use http_body::Frame;
 use tokio::time::Instant;
 
-use super::{expect_page, format::Format};
-use crate::{
-    activity::Phase,
-    gate::{Feeding, Gate, PageMemory},
-    problem::Problem,
-    state::{Connection, Service},
-};
+use super::format::Format;
+use crate::{activity::Phase, problem::Problem, state::Connection};
 
 /// While there are events, a token follows at most this often, unless it is whole.
 const TOKEN_EVERY: Duration = Duration::from_secs(1);
@@ -33,10 +28,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 
 /// Waits for a page, and for memory to hold it.
-type Next = Pin<Box<dyn Future<Output = (Reply, PageMemory)>>>;
+type Next = Pin<Box<dyn Future<Output = (Reply, Held)>>>;
 
-pub(super) struct Stream<S> {
-    connection: Rc<Connection<S>>,
+pub(super) struct Stream {
+    connection: Rc<Connection>,
     format: Format,
     /// The request for the next page.
     request: ChangesRequest,
@@ -51,19 +46,19 @@ pub(super) struct Stream<S> {
     tokens: Tokens,
     heartbeat: Duration,
     has_ended: bool,
-    _feeding: Feeding,
+    _feeding: Entered,
 }
 
-impl<S: Service> Stream<S> {
+impl Stream {
     /// Begins with `page`. `request` is the one that it answers, with the time to wait for further pages.
     pub(super) fn new(
-        connection: &Rc<Connection<S>>,
+        connection: &Rc<Connection>,
         request: ChangesRequest,
         page: &ChangesPage,
         format: Format,
-        feeding: Feeding,
-        memory: PageMemory,
-    ) -> Stream<S> {
+        feeding: Entered,
+        memory: Held,
+    ) -> Stream {
         let mut stream = Stream {
             connection: Rc::clone(connection),
             format,
@@ -83,14 +78,14 @@ impl<S: Service> Stream<S> {
     }
 
     /// Sends this first.
-    pub(super) fn after(mut self, start: Bytes) -> Stream<S> {
+    pub(super) fn after(mut self, start: Bytes) -> Stream {
         if !start.is_empty() {
             self.unsent.push_front(start);
         }
         self
     }
 
-    fn add(&mut self, page: &ChangesPage, memory: PageMemory) {
+    fn add(&mut self, page: &ChangesPage, memory: Held) {
         if !page.events.is_empty() {
             self.connection.server.metrics.feed_events(page.events.len());
             let events = self.format.events(page, &self.request.values, memory);
@@ -132,21 +127,18 @@ impl<S: Service> Stream<S> {
         }
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(Reply, PageMemory)> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<(Reply, Held)> {
         let next = self.next.get_or_insert_with(|| {
             let connection = Rc::clone(&self.connection);
             let request = Request::Changes(self.request.clone());
-            let (gate, has_more) = (Arc::clone(&self.connection.server.gate), self.has_more);
+            let has_more = self.has_more;
             Box::pin(async move {
                 let memory = if has_more {
-                    room_for_page(&gate).await
+                    room_for_page(connection.gate()).await
                 } else {
-                    gate.later_page()
+                    connection.gate().later_page()
                 };
-                // Other clients are told to come back later. It costs less to keep this one waiting than to refuse it.
-                if connection.is_overloaded() {
-                    tokio::time::sleep(connection.server.refuse()).await;
-                }
+                connection.give_way().await;
                 (connection.ask(request).await, memory)
             })
         });
@@ -159,16 +151,16 @@ impl<S: Service> Stream<S> {
 }
 
 /// Waits until other readers have taken their pages.
-async fn room_for_page(gate: &Arc<Gate>) -> PageMemory {
+async fn room_for_page(gate: &Gate) -> Held {
     loop {
-        if let Some(memory) = gate.page() {
+        if let Ok(memory) = gate.page() {
             return memory;
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-impl<S: Service> http_body::Body for Stream<S> {
+impl http_body::Body for Stream {
     type Data = Bytes;
     type Error = !;
 
@@ -189,14 +181,14 @@ impl<S: Service> http_body::Body for Stream<S> {
             let (reply, memory) = ready!(stream.poll_next(cx));
             match expect_page(reply) {
                 Ok(page) => stream.add(&page, memory),
-                Err(problem) => stream.end(Some(problem)),
+                Err(refusal) => stream.end(Some(refusal.into())),
             }
         }
     }
 }
 
 /// hyper drops the body after its end, and at once if the request was HEAD.
-impl<S> Drop for Stream<S> {
+impl Drop for Stream {
     fn drop(&mut self) {
         self.connection.activity.enter(Phase::Answering);
     }

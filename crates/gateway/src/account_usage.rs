@@ -13,6 +13,8 @@ use std::{
 use annulus_coordinator::{AccountLimits, AccountName};
 use annulus_metrics::Text;
 
+use crate::Refusal;
+
 /// The use of all accounts that have sent a request to this node.
 #[derive(Debug, Default)]
 pub(crate) struct AccountUsages {
@@ -49,6 +51,18 @@ pub(crate) struct Reached {
     pub(crate) what: &'static str,
     pub(crate) limit: NonZeroU64,
     pub(crate) wait: Duration,
+}
+
+impl Reached {
+    pub(crate) fn refusal(self, name: &AccountName) -> Refusal {
+        let (Reached { what, limit, wait }, name) = (self, name.clone());
+        Refusal::AccountLimit {
+            name,
+            limit,
+            what,
+            wait,
+        }
+    }
 }
 
 /// Counts a connection for an account, until this is dropped.
@@ -133,6 +147,10 @@ impl AccountUsage {
         })
     }
 
+    pub(crate) fn is_of(&self, name: &AccountName) -> bool {
+        self.name == *name
+    }
+
     /// Counts bytes after they were transferred. Only later requests wait for them.
     pub(crate) fn add_bytes(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Relaxed);
@@ -172,10 +190,6 @@ impl Debts {
 }
 
 impl ConnectionPermit {
-    pub(crate) fn is_of(&self, name: &AccountName) -> bool {
-        self.0.name == *name
-    }
-
     /// Fails if the account has too many connections. Its limit may have been lowered.
     pub(crate) fn check(&self, limits: AccountLimits) -> Result<(), Reached> {
         match limits.connections {

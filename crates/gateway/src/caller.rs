@@ -8,11 +8,20 @@ use std::{
 };
 
 use annulus_coordinator::{AccountView, Failure, May, Right, Rights, TokenHash};
-use annulus_security::{Actor, Opened, Port, Presented, Security, Stream, Token};
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use annulus_security::{Actor, Opened, Port, Presented, Security, Stream};
 
-use crate::lookup::Lookup as _;
-use crate::problem::{INVALID_HEADER, Problem, TLS_REQUIRED};
+use crate::Refusal;
+
+/// The credentials that come with a request, besides the certificate of its connection.
+#[derive(Clone, Copy, Debug)]
+pub enum Shown {
+    /// None that annulus knows.
+    Nothing,
+    /// A token.
+    Token(TokenHash),
+    /// More than one set. It is unclear which should count.
+    Several,
+}
 
 /// The other end of one connection.
 #[derive(Debug)]
@@ -116,34 +125,27 @@ impl Caller {
     }
 
     /// Whether the present request needs no checks.
+    #[inline]
     pub(crate) fn is_anybody(&self) -> bool {
         matches!(self.claim.get(), Claim::Anybody)
     }
 
     /// Notes the credentials of a new request. If it has a certificate and a token, the token says who it is.
-    pub(crate) fn begin(&self, head: &Parts, security: &Security) -> Result<(), Problem> {
+    pub(crate) fn begin(&self, shown: Shown, security: &Security) -> Result<(), Refusal> {
         self.claim.set(Claim::Nothing);
         let (has_tls, is_open) = (self.tls.get().is_some(), security.is_open(Port::Clients));
         if is_open && !has_tls {
             self.claim.set(Claim::Anybody);
             return Ok(());
         }
-        let mut headers = head.headers.all(header::AUTHORIZATION);
-        let token = headers.next().and_then(|value| Token::hash_in(value.as_bytes()));
-        if headers.next().is_some() {
-            let detail = "the request has more than one Authorization header; nothing was done";
-            return Err(INVALID_HEADER.because(detail).fact("header", "authorization"));
-        }
-        self.claim.set(match token {
-            Some(token) if security.is_own_token(token) => Claim::OwnToken,
-            _ if !has_tls => {
-                let detail = "use https:// instead of http://; if you have sent a token, others may have seen it";
-                return Err(TLS_REQUIRED.because(detail).fact("outcome", "none"));
-            }
-            Some(token) => Claim::Token(token),
-            None if is_open && !self.presented().is_some_and(|one| one.holders.have_rights()) => Claim::Anybody,
-            None if self.presented().is_some() => Claim::Certificate,
-            None => Claim::Nothing,
+        self.claim.set(match shown {
+            Shown::Several => return Err(Refusal::SeveralCredentials),
+            Shown::Token(token) if security.is_own_token(token) => Claim::OwnToken,
+            _ if !has_tls => return Err(Refusal::TlsRequired),
+            Shown::Token(token) => Claim::Token(token),
+            _ if is_open && !self.presented().is_some_and(|one| one.holders.have_rights()) => Claim::Anybody,
+            _ if self.presented().is_some() => Claim::Certificate,
+            Shown::Nothing => Claim::Nothing,
         });
         Ok(())
     }
@@ -191,13 +193,9 @@ impl Caller {
         Ok(())
     }
 
-    /// `WWW-Authenticate` for a response that refuses the request's token (RFC 6750 §3).
-    pub(crate) fn challenge(&self, status: StatusCode) -> Option<HeaderValue> {
-        Some(HeaderValue::from_static(match (status, self.claim.get()) {
-            (StatusCode::UNAUTHORIZED, Claim::Token(_)) => r#"Bearer realm="annulus", error="invalid_token""#,
-            (StatusCode::FORBIDDEN, Claim::Token(_)) => r#"Bearer realm="annulus", error="insufficient_scope""#,
-            _ => return None,
-        }))
+    #[inline]
+    pub(crate) fn has_token(&self) -> bool {
+        matches!(self.claim.get(), Claim::Token(_))
     }
 
     /// Who this is, for the audit log.

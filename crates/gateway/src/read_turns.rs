@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use annulus_causality::Version;
+use annulus_coordinator::Failure;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::gate::guarded;
-use crate::limits::Limits;
-use crate::problem::{OVERLOADED, Problem};
+use crate::gate::{GateLimits, guarded};
+use crate::refusal::overloaded;
 
 /// Memory is reserved in these units. Smaller answers need no turn: the limit of requests bounds them well enough.
 const UNIT_BYTES: usize = 4 << 10;
@@ -36,7 +36,7 @@ const SENT_AT_ONCE_BYTES: usize = 64 << 10;
 
 /// Shared by all threads that serve clients.
 #[derive(Debug)]
-pub(crate) struct ReadTurns {
+pub struct ReadTurns {
     free_units: Arc<Semaphore>,
     all_units: u32,
     /// The average size of an answer. It is the largest value's at first, because all clients return at once after a restart.
@@ -44,7 +44,7 @@ pub(crate) struct ReadTurns {
 }
 
 impl ReadTurns {
-    pub(crate) fn new(limits: &Limits) -> ReadTurns {
+    pub(crate) fn new(limits: GateLimits) -> ReadTurns {
         let all_units = (limits.max_inflight_bytes / UNIT_BYTES).clamp(1, 1 << 28);
         ReadTurns {
             free_units: Arc::new(Semaphore::new(all_units)),
@@ -53,12 +53,14 @@ impl ReadTurns {
         }
     }
 
-    pub(crate) fn are_needed(&self) -> bool {
+    /// Whether recent values were so large that reads must wait for a turn.
+    #[inline]
+    pub fn are_needed(&self) -> bool {
         self.usual_bytes.load(Relaxed) >= UNIT_BYTES
     }
 
     /// Waits until there is memory for a usual answer. Subtracts that time from the read's `timeout`.
-    pub(crate) async fn wait(&self, timeout: &mut Option<Duration>) -> Result<Turn, Problem> {
+    pub async fn wait(&self, timeout: &mut Option<Duration>) -> Result<Turn, Failure> {
         let begun = Instant::now();
         let units = u32::try_from(self.usual_bytes.load(Relaxed) / UNIT_BYTES).unwrap_or(u32::MAX);
         let turn = Arc::clone(&self.free_units).acquire_many_owned(units.min(self.all_units));
@@ -68,14 +70,14 @@ impl ReadTurns {
                 *timeout = timeout.map(|whole| whole.saturating_sub(waited).max(LEAST_TIMEOUT));
                 Ok(turn)
             }
-            _ => Err(OVERLOADED
-                .because("the node's memory for large values is used up by other reads; retry")
-                .fact("outcome", "none")),
+            _ => Err(overloaded(
+                "its memory for large values is used up by other reads; retry",
+            )),
         }
     }
 
     /// Learns from what a read has found, and ends its turn once the value is no longer in memory.
-    pub(crate) fn end(&self, turn: Option<Turn>, versions: &mut [Version]) {
+    pub fn end(&self, turn: Option<Turn>, versions: &mut [Version]) {
         let usual = self.usual_bytes.load(Relaxed);
         let bytes: usize = versions.iter().map(|version| version.value.len()).sum();
         // Small values leave it alone. Otherwise each of their reads would write to memory that all threads share.
@@ -98,16 +100,16 @@ impl ReadTurns {
 }
 
 /// The memory that a read has reserved.
-pub(crate) type Turn = OwnedSemaphorePermit;
+type Turn = OwnedSemaphorePermit;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn for_two_reads() -> ReadTurns {
-        ReadTurns::new(&Limits {
+        ReadTurns::new(GateLimits {
             max_inflight_bytes: 2 << 20,
-            ..Limits::default()
+            ..GateLimits::default()
         })
     }
 
