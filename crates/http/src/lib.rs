@@ -30,6 +30,7 @@ mod server;
 mod siblings;
 mod sites;
 mod state;
+mod surplus;
 mod target;
 mod telemetry;
 pub mod text;

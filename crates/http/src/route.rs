@@ -51,10 +51,7 @@ pub(crate) async fn answer(connection: Rc<Connection>, request: http::Request<In
     if handled.as_ref().is_err_and(Problem::is_overload) {
         increment(&connection.server.metrics.overloaded);
     }
-    let mut response = handled.unwrap_or_else(|problem| match start_of_events {
-        Some(start) if problem.is_likely_to_pass() => feed::come_back(start, &problem),
-        _ => problem.into_response(),
-    });
+    let mut response = handled.unwrap_or_else(|problem| feed::respond_to(start_of_events, problem));
     if connection.has_token()
         && let Some(challenge) = challenge(status)
     {

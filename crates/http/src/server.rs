@@ -1,16 +1,8 @@
 //! Accepts connections and serves them, and drains them on shutdown.
 
 use std::{
-    future::poll_fn,
-    io::{self, Write as _},
-    net::SocketAddr,
-    num::NonZeroUsize,
-    os::fd::AsRawFd as _,
-    pin::pin,
-    rc::Rc,
-    task::Poll,
-    thread,
-    time::Duration,
+    future::poll_fn, io, net::SocketAddr, num::NonZeroUsize, os::fd::AsRawFd as _, pin::pin, rc::Rc, task::Poll,
+    thread, time::Duration,
 };
 
 use annulus_gateway::Held;
@@ -28,13 +20,16 @@ use crate::{
     connection::Socket,
     limits::READ_BUFFER_BYTES,
     metrics::increment,
-    problem::TOO_MANY_CONNECTIONS,
     route,
     state::{Api, Connection, Server},
+    surplus,
 };
 
 /// Pause before accepting again after an error that affects all connections, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// While so many connections are being refused, no further ones are accepted. They take file descriptors that are kept for others.
+const MOST_REFUSING: usize = 8;
 
 /// Serves the API on `listener` until `shutdown` resolves, then drains the connections.
 ///
@@ -160,8 +155,11 @@ async fn accept(
     mut give: impl FnMut(TcpStream, SocketAddr, Held),
     shutdown: impl Future<Output = ()>,
 ) {
-    let mut shutdown = pin!(shutdown);
+    let (mut shutdown, mut refusing) = (pin!(shutdown), JoinSet::new());
     loop {
+        if refusing.len() >= MOST_REFUSING {
+            refusing.join_next().await;
+        }
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown => return,
@@ -176,7 +174,7 @@ async fn accept(
                     warn(reason);
                     // An answer with TLS would need a handshake.
                     if !api.gateway.has_tls() {
-                        refuse(stream);
+                        refusing.spawn(surplus::refuse(stream, api.limits.sites.clone()));
                     }
                 }
             },
@@ -202,18 +200,6 @@ fn admit(stream: &TcpStream, api: &Api) -> Result<Held, &'static str> {
         );
     }
     api.gateway.gate.connect().ok_or("--max-connections has been reached")
-}
-
-/// Tells the client why the connection closes.
-fn refuse(stream: TcpStream) {
-    let problem = TOO_MANY_CONNECTIONS
-        .because("the node has reached its limit of open connections; use fewer, or another node")
-        .fact("outcome", "none");
-    // The response fits into the buffer of a new socket. If the write fails anyway, the client only sees the
-    // connection close. tokio does not know yet that the socket can be written.
-    let _ = stream
-        .into_std()
-        .and_then(|mut socket| socket.write(&problem.to_last_response()));
 }
 
 /// Logs a line for each connection. The program limits how often the same line appears, and counts the others.

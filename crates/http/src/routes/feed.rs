@@ -95,10 +95,14 @@ pub(crate) fn start_of_events(head: &Parts) -> Option<Bytes> {
     is_for_events.then(|| format.start(&head.headers))
 }
 
-/// Tells an `EventSource` to connect again later, and why. After any other status than `200`, it would never do so.
-pub(crate) fn come_back(start: Bytes, problem: &Problem) -> Response {
+/// The response with a problem. An `EventSource`, which has a `start`, is told to connect again later if that may help. After any other status
+/// than `200`, it would never do so.
+pub(crate) fn respond_to(start: Option<Bytes>, problem: Problem) -> Response {
+    let Some(start) = start.filter(|_| problem.is_likely_to_pass()) else {
+        return problem.into_response();
+    };
     let format = Format::ServerSentEvents;
-    let parts = [start, format.retry(problem.pause()), format.error(problem)];
+    let parts = [start, format.retry(problem.pause()), format.error(&problem)];
     respond(Body::full(parts.concat()), format)
 }
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use annulus_gateway::GateLimits;
-use annulus_http::Limits;
+use annulus_http::{Limits, Sites};
 
-use crate::support::{Server, test, test_with, test_within};
+use crate::support::{Server, test, test_with, test_with_both, test_within};
 
 /// Limits with timeouts that are short enough to wait for in a test.
 fn short() -> Limits {
@@ -285,6 +285,37 @@ fn connections_above_the_limit_are_refused() {
             assert_eq!(first.response("GET").await.status, 200);
         },
     );
+}
+
+#[test]
+fn a_browser_above_the_limit_of_connections_is_told_to_come_back() {
+    let limits = Limits {
+        sites: Sites::new([], ["https://shop.example"]).expect("a valid origin"),
+        ..Limits::default()
+    };
+    let gate = GateLimits {
+        max_connections: 1,
+        ..GateLimits::default()
+    };
+    test_with_both(limits, gate, async |server| {
+        let mut first = server.connect().await;
+        first.request("GET /health", b"").await;
+        first.response("GET").await;
+        let head = "GET /v1/changes/b?mode=stream\naccept: text/event-stream\norigin: https://shop.example";
+        let events = server.ask(head, b"").await;
+        assert_eq!(
+            (events.status, events.header("content-type")),
+            (200, Some("text/event-stream"))
+        );
+        assert_eq!(
+            events.header("access-control-allow-origin"),
+            Some("https://shop.example")
+        );
+        assert_eq!(events.header("connection"), Some("close"));
+        assert!(events.text().contains("retry: 1000") && events.text().contains("too-many-connections"));
+        server.get("/v1/changes/b").await.problem(503, "too-many-connections");
+        assert!(server.node.requests.borrow().is_empty());
+    });
 }
 
 #[test]
