@@ -17,6 +17,9 @@ use crate::{
 /// Longest time to keep discarding a client's input after its response.
 const LONGEST_LINGER: Duration = Duration::from_secs(5);
 
+/// While answers have used up their memory, a client must take some of its own within this time.
+const LONGEST_STALL: Duration = Duration::from_secs(1);
+
 /// The time between two sweeps (a tick), and the limits in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
@@ -24,6 +27,7 @@ pub(crate) struct Pace {
     request: u32,
     idle: u32,
     linger: u32,
+    stall: u32,
 }
 
 impl Pace {
@@ -37,6 +41,7 @@ impl Pace {
             request: ticks(limits.request_timeout),
             idle: ticks(limits.idle_timeout),
             linger: ticks(limits.request_timeout.min(LONGEST_LINGER)),
+            stall: ticks(LONGEST_STALL) - 1,
         }
     }
 }
@@ -232,6 +237,12 @@ impl Activity {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
         }
+    }
+
+    /// Whether the client has stopped reading an answer. Pages of changes have a memory of their own.
+    pub(crate) fn has_stalled(&self, pace: Pace) -> bool {
+        let is_long = |since| self.clock.get().wrapping_sub(since) > pace.stall;
+        self.phase.get() != Phase::Waiting && self.blocked_since.get().is_some_and(is_long)
     }
 
     /// The limit that the connection has exceeded, if any.

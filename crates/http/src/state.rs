@@ -148,12 +148,14 @@ impl Server {
                 .filter(|activity| activity.stranger_for().is_some());
             let most = self.gateway.gate.limits.max_connections.min(self.limits.files);
             let is_crowded = strangers.count() > most.div_ceil(8);
+            let lacks_memory = self.gateway.gate.check_unsent().is_err();
             for activity in connections.values() {
                 // A whole tick is enough for a handshake and a request.
                 let must_make_room = is_crowded && activity.stranger_for().is_some_and(|ticks| ticks > 1);
                 match activity
                     .overdue(self.pace)
                     .or(must_make_room.then_some(Overdue::Stranger))
+                    .or((lacks_memory && activity.has_stalled(self.pace)).then_some(Overdue::Response))
                 {
                     Some(overdue) if !activity.is_abandoned() => {
                         self.metrics.closed_overdue(overdue);

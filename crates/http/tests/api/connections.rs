@@ -380,3 +380,29 @@ fn a_client_that_does_not_read_a_large_value_delays_other_reads_only_for_a_momen
         assert_eq!(server.get("/v1/kv/b/other").await.status, 404);
     });
 }
+
+#[test]
+fn clients_that_do_not_read_lose_their_connections_once_others_need_the_memory() {
+    const BYTES: usize = 16 << 20;
+    let gate = GateLimits {
+        max_value_bytes: BYTES,
+        max_inflight_bytes: BYTES,
+        ..GateLimits::default()
+    };
+    test_within(gate, async |server| {
+        assert_eq!(server.put("/v1/kv/b/huge", &vec![0; BYTES]).await.status, 204);
+        assert_eq!(server.put("/v1/kv/b/large", &[0; 20_000]).await.status, 204);
+        let mut stalled = [server.connect().await, server.connect().await];
+        for client in &mut stalled {
+            client.request("GET /v1/kv/b/huge", b"").await;
+            assert_eq!(client.head("GET").await.status, 200);
+        }
+        let read = async {
+            while server.get("/v1/kv/b/large").await.status != 200 {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let before_their_timeout = Limits::default().request_timeout / 3;
+        assert!(tokio::time::timeout(before_their_timeout, read).await.is_ok());
+    });
+}
