@@ -245,7 +245,7 @@ impl<'a> Server<'a> {
         let (stop, stopping) = watch::channel(false);
         let (scrapes, asked) = mpsc::unbounded_channel();
         tokio::task::spawn_local(Rc::clone(&self.gauges).answer(asked));
-        let service = Service::new(&self.clients, scrapes);
+        let service = Service::new(&self.clients, scrapes, self.settings.timeout);
         let own_token = self.security.own_token().cloned();
         tokio::task::spawn_local(service.clone().watch());
         let security = Arc::clone(&self.security);
@@ -265,6 +265,13 @@ impl<'a> Server<'a> {
         let gateway = Gateway::new(service.clone(), Arc::clone(&self.security), gate_limits(self.config));
         let api = Api::new(gateway, limits(self.config), Arc::clone(&self.telemetry));
         let threads = self.config.http_threads.unwrap_or_else(http_threads);
+        // Without threads of their own, clients could not be answered while the node hangs.
+        if threads > 0 {
+            let doing = "starting the thread that enforces timeouts";
+            service
+                .enforce_timeouts()
+                .map_err(|error| ServeError::System { doing, error })?;
+        }
         let http = tokio::task::spawn_local(serve_clients(listener, api, threads, draining));
         let until_stopped = async {
             let why = signals.stop().await;

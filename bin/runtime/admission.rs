@@ -62,8 +62,8 @@ impl Admission {
     }
 
     /// Whether the node should refuse the next request.
-    pub(super) fn is_full(&self, now: Instant) -> bool {
-        self.state().is_full(now)
+    pub(super) fn is_full(&self) -> bool {
+        self.state().is_full()
     }
 
     /// Counts a refused request, and returns the time after which its client should retry.
@@ -81,7 +81,8 @@ impl Admission {
         loop {
             let due = Instant::now() + PROBE_EVERY;
             tokio::time::sleep_until(due.into()).await;
-            self.state().probed(due.elapsed());
+            let now = Instant::now();
+            self.state().probed(now, now - due);
         }
     }
 }
@@ -125,9 +126,13 @@ impl State {
         self.period.answered += 1;
     }
 
-    fn probed(&mut self, late: Duration) {
+    fn probed(&mut self, now: Instant, late: Duration) {
         self.period.probes += 1;
         self.period.late += late;
+        if now - self.period.began >= PERIOD {
+            let last = std::mem::replace(&mut self.period, Period::new(now, self.in_progress));
+            self.adjust(&last);
+        }
     }
 
     fn refuse(&mut self) -> Duration {
@@ -135,12 +140,7 @@ impl State {
         self.pause
     }
 
-    fn is_full(&mut self, now: Instant) -> bool {
-        if now.saturating_duration_since(self.period.began) >= PERIOD && self.period.probes > 0 {
-            let next = Period::new(now, self.in_progress);
-            let last = std::mem::replace(&mut self.period, next);
-            self.adjust(&last);
-        }
+    fn is_full(&self) -> bool {
         self.in_progress >= self.limit
     }
 
@@ -200,7 +200,7 @@ mod tests {
                 } else {
                     Err(MIN_PAUSE)
                 };
-                let refusal = admission.is_full(now).then(|| admission.refuse());
+                let refusal = admission.is_full().then(|| admission.refuse());
                 match refusal.map_or(at_most, Err) {
                     Err(pause) if has_limit => {
                         refused += counts;
@@ -218,7 +218,7 @@ mod tests {
             for _ in 0..rate.min(queue.len() as u32) {
                 let arrived = queue.pop_front().expect("it is not empty");
                 // Requests wait six times.
-                admission.probed(STEP * (step - arrived) / 6);
+                admission.probed(now, STEP * (step - arrived) / 6);
                 admission.end();
                 if step - arrived < PATIENCE {
                     good += counts;

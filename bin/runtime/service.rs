@@ -2,7 +2,7 @@
 //!
 //! Clients may be served on another thread than the node. The two share only the [`RequestQueue`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,11 +14,19 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::admission::{Admission, Admitted};
 use super::health::Health;
 
+/// A request that the node has not answered this long after its timeout ends all the same. The node's own failure says more, so it goes first.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// How often to look for such requests.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
 /// A client that waits for an answer.
 #[derive(Debug)]
 struct Waiting {
     answer: oneshot::Sender<Reply>,
     writes: bool,
+    /// When it ends without the node. Only requests about keys have a timeout.
+    ends_at: Option<Instant>,
     /// Counts the request as one in progress until it is answered. `None` if it waits for something to happen.
     _admitted: Option<Admitted>,
 }
@@ -29,32 +37,44 @@ impl Waiting {
         let _ = self.answer.send(reply);
     }
 
+    /// The node has closed while the request was in progress.
     fn fail(self, reason: &str) {
-        let reply = Err(closed(self.writes, reason));
-        self.answer(reply);
+        let failure = if self.writes {
+            timed_out(Outcome::Unknown)
+        } else {
+            let reason = reason.to_owned();
+            Failure::NotReady { reason }
+        };
+        self.answer(Err(failure));
     }
 }
 
-/// The failure of a request that was in progress when the node closed. The outcome of a write is unknown.
-fn closed(writes: bool, reason: &str) -> Failure {
-    if writes {
-        Failure::TimedOut {
-            required: 1,
-            answered: 0,
-            outcome: Outcome::Unknown,
-        }
-    } else {
-        Failure::NotReady {
-            reason: reason.to_owned(),
-        }
+fn timed_out(outcome: Outcome) -> Failure {
+    Failure::TimedOut {
+        required: 1,
+        answered: 0,
+        outcome,
     }
 }
 
-/// Where requests wait until the node takes them.
+/// The timeout of a request about keys, which is `default` unless it has its own. `None` for other requests.
+fn timeout_of(request: &Request, default: Duration) -> Option<Duration> {
+    let own = match request {
+        Request::Key(request) | Request::InSession { request, .. } => request.options.timeout,
+        Request::List(request) => request.options.timeout,
+        Request::Transaction(transaction) => transaction.timeout,
+        Request::Explained(request) => return timeout_of(request, default),
+        _ => return None,
+    };
+    Some(own.unwrap_or(default))
+}
+
+/// Where requests wait until the node takes them, and then until it answers.
 #[derive(Debug)]
 struct RequestQueue {
     /// The requests, or the reason why the node takes none.
     requests: Mutex<Result<Vec<(Request, Waiting)>, String>>,
+    taken: Mutex<HashMap<u64, Waiting>>,
     arrived: Notify,
 }
 
@@ -63,13 +83,34 @@ impl RequestQueue {
         // The guarded value is consistent after every statement, so a panic elsewhere does no harm.
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn taken(&self) -> MutexGuard<'_, HashMap<u64, Waiting>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node never sees those that it has not taken yet.
+    fn end_overdue(&self, now: Instant) {
+        let is_overdue = |waiting: &Waiting| waiting.ends_at.is_some_and(|at| at <= now);
+        if let Ok(requests) = &mut *self.requests() {
+            for (_, waiting) in requests.extract_if(.., |(_, waiting)| is_overdue(waiting)) {
+                waiting.answer(Err(timed_out(Outcome::None)));
+            }
+        }
+        for (_, waiting) in self.taken().extract_if(|_, waiting| is_overdue(waiting)) {
+            let outcome = if waiting.writes {
+                Outcome::Unknown
+            } else {
+                Outcome::None
+            };
+            waiting.answer(Err(timed_out(outcome)));
+        }
+    }
 }
 
 /// The clients of one node, as the node sees them. They stay connected when the disk fails and the node is closed and opened again.
 #[derive(Debug)]
 pub(crate) struct Clients {
     queue: Arc<RequestQueue>,
-    waiting: RefCell<HashMap<u64, Waiting>>,
     next: Cell<u64>,
 }
 
@@ -79,9 +120,9 @@ impl Clients {
         Clients {
             queue: Arc::new(RequestQueue {
                 requests: Mutex::new(Err(reason.to_owned())),
+                taken: Mutex::default(),
                 arrived: Notify::new(),
             }),
-            waiting: RefCell::default(),
             next: Cell::new(0),
         }
     }
@@ -95,7 +136,8 @@ impl Clients {
     pub(crate) fn close(&self, reason: &str) {
         let untouched = std::mem::replace(&mut *self.queue.requests(), Err(reason.to_owned()));
         let untouched = untouched.into_iter().flatten().map(|(_, waiting)| waiting);
-        for waiting in self.waiting.take().into_values().chain(untouched) {
+        let taken = std::mem::take(&mut *self.queue.taken());
+        for waiting in taken.into_values().chain(untouched) {
             waiting.fail(reason);
         }
     }
@@ -114,7 +156,10 @@ impl Clients {
     pub(crate) fn take(&self, into: &mut Vec<Input>) {
         let mut requests = self.queue.requests();
         let Ok(requests) = &mut *requests else { return };
-        let mut all = self.waiting.borrow_mut();
+        if requests.is_empty() {
+            return;
+        }
+        let mut all = self.queue.taken();
         for (request, waiting) in requests.drain(..) {
             let id = self.next.get();
             self.next.set(id + 1);
@@ -128,7 +173,7 @@ impl Clients {
 
     /// Gives the node's answer to the client, if it still waits.
     pub(crate) fn answer(&self, ClientId(id): ClientId, reply: Reply) {
-        if let Some(waiting) = self.waiting.borrow_mut().remove(&id) {
+        if let Some(waiting) = self.queue.taken().remove(&id) {
             waiting.answer(reply);
         }
     }
@@ -150,21 +195,39 @@ pub(crate) struct Service {
     admission: Admission,
     health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
+    /// `--timeout`.
+    timeout: Duration,
 }
 
 impl Service {
-    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>) -> Service {
+    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>, timeout: Duration) -> Service {
         Service {
             queue: Arc::clone(&clients.queue),
             admission: Admission::new(Instant::now()),
             health: Arc::default(),
             scrapes,
+            timeout,
         }
     }
 
     /// Finds out whether the node is overloaded. Must run on the node's thread.
     pub(crate) async fn watch(self) {
         self.admission.watch().await;
+    }
+
+    /// Starts a thread that ends overdue requests, even while the node's thread hangs.
+    pub(crate) fn enforce_timeouts(&self) -> std::io::Result<()> {
+        let queue = Arc::downgrade(&self.queue);
+        let work = move || {
+            while let Some(queue) = queue.upgrade() {
+                queue.end_overdue(Instant::now());
+                std::thread::sleep(LOOK_EVERY);
+            }
+        };
+        std::thread::Builder::new()
+            .name("annulus-timeout".to_owned())
+            .spawn(work)
+            .map(drop)
     }
 
     /// From now on, health checks fail, and each response closes its connection. Requests are served as before.
@@ -193,6 +256,7 @@ impl Service {
         let waiting = Waiting {
             answer,
             writes: policy.writes,
+            ends_at: timeout_of(&request, self.timeout).and_then(|timeout| Instant::now().checked_add(timeout + GRACE)),
             _admitted: (!policy.waits).then(|| self.admission.begin()),
         };
         // The driver takes all requests when it wakes up, so only the first must wake it.
@@ -226,7 +290,7 @@ impl annulus_gateway::Service for Service {
     }
 
     fn is_overloaded(&self) -> bool {
-        self.admission.is_full(Instant::now())
+        self.admission.is_full()
     }
 
     fn refuse(&self) -> Duration {
@@ -250,7 +314,7 @@ mod tests {
 
     fn start() -> (Clients, Service) {
         let clients = Clients::new("opening");
-        let service = Service::new(&clients, mpsc::unbounded_channel().0);
+        let service = Service::new(&clients, mpsc::unbounded_channel().0, Duration::from_secs(5));
         (clients, service)
     }
 
@@ -350,6 +414,22 @@ mod tests {
             service.queue(write()).try_recv().unwrap(),
             Err(Failure::NotReady { .. })
         ));
+    }
+
+    #[test]
+    fn an_overdue_write_has_an_unknown_outcome_only_if_the_node_has_taken_it() {
+        let (clients, service) = start();
+        clients.open();
+        let mut taken = service.queue(write());
+        clients.take(&mut Vec::new());
+        let (mut queued, mut ring) = (service.queue(write()), service.queue(Request::Ring));
+        clients.queue.end_overdue(Instant::now());
+        assert!(taken.try_recv().is_err() && queued.try_recv().is_err());
+        clients.queue.end_overdue(Instant::now() + service.timeout + GRACE);
+        assert_eq!(taken.try_recv().unwrap(), Err(timed_out(Outcome::Unknown)));
+        assert_eq!(queued.try_recv().unwrap(), Err(timed_out(Outcome::None)));
+        assert!(ring.try_recv().is_err());
+        assert_eq!(clients.queued(), 1);
     }
 
     #[test]

@@ -65,7 +65,11 @@ async fn read_with_a_bug(directory: &RefCell<DataDirectory>) {
         telemetry: Arc::default(),
         clock: Clock::start(),
     };
-    let service = Service::new(&incarnation.clients, mpsc::unbounded_channel().0);
+    let service = Service::new(
+        &incarnation.clients,
+        mpsc::unbounded_channel().0,
+        Duration::from_secs(5),
+    );
     let has_bug = Arc::default();
     let engine = Box::new(Buggy(MemoryEngine::new(), Arc::clone(&has_bug)));
     let client = async {

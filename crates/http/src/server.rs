@@ -11,6 +11,7 @@ use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
     net::{TcpListener, TcpStream},
+    runtime::Handle,
     sync::{mpsc, oneshot},
     task::{JoinSet, LocalSet},
 };
@@ -80,61 +81,76 @@ pub async fn serve(listener: TcpListener, api: Api, shutdown: impl Future<Output
     run_until_drained(&server, accept).await;
 }
 
-/// Serves the API like [`serve`], on several threads. This thread accepts the connections, and the others get them in turn.
+/// Serves the API like [`serve`], on several threads. One more accepts the connections, and they get them in turn. So they go on
+/// while the calling thread hangs.
 ///
 /// # Errors
 /// If a thread cannot be started.
 pub async fn serve_on_threads(
     listener: TcpListener,
-    api: Api,
+    mut api: Api,
     threads: NonZeroUsize,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let (mut streams, mut workers) = (Vec::new(), JoinSet::new());
+    api.home = Some(Handle::current());
+    let (mut streams, mut running) = (Vec::new(), JoinSet::new());
     for _ in 0..threads.get() {
-        let (give, given) = mpsc::unbounded_channel();
+        let ((give, given), api) = (mpsc::unbounded_channel(), api.clone());
         streams.push(give);
-        workers.spawn(start_worker(given, api.clone())?);
+        running.spawn(start_thread("annulus-http", move || serve_given(given, api))?);
     }
     let mut turn = 0;
-    let deal = |stream: TcpStream, from, connected| {
+    let deal = move |stream: TcpStream, from, connected| {
         turn = (turn + 1) % streams.len();
         // This fails only if the socket cannot be deregistered. Then the client sees the connection close.
         if let Ok(stream) = stream.into_std() {
             let _ = streams[turn].send((stream, from, connected));
         }
     };
-    accept(&listener, &api, deal, shutdown).await;
-    drop((listener, streams));
-    workers.join_all().await;
-    Ok(())
+    let (listener, (stop, stopped)) = (listener.into_std()?, oneshot::channel::<()>());
+    let accepting = start_thread("annulus-accept", async move || {
+        accept(&TcpListener::from_std(listener)?, &api, deal, async {
+            _ = stopped.await
+        })
+        .await;
+        Ok(())
+    })?;
+    let stopping = async {
+        shutdown.await;
+        drop(stop);
+        Ok(())
+    };
+    tokio::try_join!(accepting, stopping)?;
+    running.join_all().await.into_iter().collect()
 }
 
-/// Starts a thread that serves the connections sent to it. The returned future resolves when the channel and all connections are closed.
-fn start_worker(
+/// Starts a thread with a runtime of its own. The returned future has the result of its work.
+fn start_thread<F: Future<Output = io::Result<()>>>(
+    name: &'static str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<impl Future<Output = io::Result<()>>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (done, result) = oneshot::channel();
+    let work = move || done.send(LocalSet::new().block_on(&runtime, work()));
+    thread::Builder::new().name(name.to_owned()).spawn(work)?;
+    Ok(async { result.await.map_err(io::Error::other)? })
+}
+
+/// Serves the connections that are sent to it, until the channel and all of them are closed.
+async fn serve_given(
     mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Held)>,
     api: Api,
-) -> io::Result<impl Future<Output = ()>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (done, drained) = oneshot::channel::<()>();
-    let work = move || {
-        let server = Server::new(api);
-        LocalSet::new().block_on(&runtime, async {
-            let receive = async {
-                while let Some((stream, from, connected)) = given.recv().await {
-                    if let Ok(stream) = TcpStream::from_std(stream) {
-                        open_connection(&server, stream, from, connected);
-                    }
-                }
-            };
-            run_until_drained(&server, receive).await;
-        });
-        drop(done);
+) -> io::Result<()> {
+    let server = Server::new(api);
+    let receive = async {
+        while let Some((stream, from, connected)) = given.recv().await {
+            if let Ok(stream) = TcpStream::from_std(stream) {
+                open_connection(&server, stream, from, connected);
+            }
+        }
     };
-    thread::Builder::new().name("annulus-http".to_owned()).spawn(work)?;
-    Ok(async {
-        let _ = drained.await;
-    })
+    run_until_drained(&server, receive).await;
+    Ok(())
 }
 
 /// Runs until no more connections come and all are closed.

@@ -16,7 +16,7 @@ use std::{
 
 use annulus_coordinator::{Reply, Timeline};
 use annulus_gateway::{Client, Gate, Gateway, Held, Transport};
-use tokio::sync::Notify;
+use tokio::{runtime::Handle, sync::Notify};
 
 use crate::{
     activity::{Activity, Overdue, Pace, Phase},
@@ -36,6 +36,8 @@ pub struct Api {
     pub(crate) limits: Limits,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) telemetry: Arc<Telemetry>,
+    /// The runtime of the node, if clients are served on other threads.
+    pub(crate) home: Option<Handle>,
 }
 
 /// State shared by all connections of one thread.
@@ -69,6 +71,7 @@ impl Api {
             limits,
             metrics: Arc::clone(&telemetry.metrics),
             telemetry,
+            home: None,
         }
     }
 }

@@ -22,7 +22,13 @@ pub(crate) async fn handle(connection: &Rc<Connection>, target: &Target, head: &
         parameters::none(head.uri.query())?;
     }
     match target.resource {
-        Resource::Health => Ok(status("alive", None)),
+        Resource::Health => {
+            // A node whose thread hangs must not look alive, so that its supervisor restarts it.
+            if let Some(home) = &connection.server.home {
+                let _ = home.spawn(async {}).await;
+            }
+            Ok(status("alive", None))
+        }
         Resource::Ready => ready(connection).await,
         Resource::Metrics => metrics(connection).await,
         Resource::OpenApi => {
