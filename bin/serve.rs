@@ -247,7 +247,7 @@ impl<'a> Server<'a> {
         tokio::task::spawn_local(Rc::clone(&self.gauges).answer(asked));
         let service = Service::new(&self.clients, scrapes, self.settings.timeout);
         let own_token = self.security.own_token().cloned();
-        tokio::task::spawn_local(service.clone().watch());
+        tokio::task::spawn_local(service.clone().watch(Arc::clone(&self.gauges.counters.syncs)));
         let security = Arc::clone(&self.security);
         tokio::task::spawn_local(async move { security.maintain().await });
         let (ready, copying) = (

@@ -11,8 +11,9 @@ use annulus_node::{ClientId, Input};
 use foldhash::HashMap;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::admission::{Admission, Admitted};
+use super::admission::{Admission, Admitted, Work};
 use super::health::Health;
+use super::syncer::SyncCounters;
 
 /// A request that the node has not answered this long after its timeout ends all the same. The node's own failure says more, so it goes first.
 const GRACE: Duration = Duration::from_millis(500);
@@ -211,8 +212,8 @@ impl Service {
     }
 
     /// Finds out whether the node is overloaded. Must run on the node's thread.
-    pub(crate) async fn watch(self) {
-        self.admission.watch().await;
+    pub(crate) async fn watch(self, disk: Arc<SyncCounters>) {
+        self.admission.watch(disk).await;
     }
 
     /// Starts a thread that ends overdue requests, even while the node's thread hangs.
@@ -252,12 +253,22 @@ impl Service {
             Err(reason) => return refused(Failure::NotReady { reason: reason.clone() }),
         };
         let (answer, answered) = oneshot::channel();
-        let policy = request.policy();
+        let (policy, timeout) = (request.policy(), timeout_of(&request, self.timeout));
+        let work = if policy.writes && timeout.is_some() {
+            Work::WriteOfKeys
+        } else {
+            Work::Other
+        };
+        let admitted = (!policy.waits).then(|| self.admission.begin(work));
+        if let Some(None) = admitted {
+            let detail = "its disk is too slow for so many writes; nothing was done, so retry".to_owned();
+            return refused(Failure::Overloaded { detail });
+        }
         let waiting = Waiting {
             answer,
             writes: policy.writes,
-            ends_at: timeout_of(&request, self.timeout).and_then(|timeout| Instant::now().checked_add(timeout + GRACE)),
-            _admitted: (!policy.waits).then(|| self.admission.begin()),
+            ends_at: timeout.and_then(|timeout| Instant::now().checked_add(timeout + GRACE)),
+            _admitted: admitted.flatten(),
         };
         // The driver takes all requests when it wakes up, so only the first must wake it.
         if requests.is_empty() {
