@@ -1,5 +1,6 @@
 //! `annulus dev`: one node for trying things out.
 
+use std::ffi::OsStr;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,29 +65,14 @@ fn greet(address: &str, kept: &str) {
 
 /// One copy of each key, and a free port for other nodes, of which there are none.
 fn configuration(http: &Endpoint, directory: &Path, insecure: bool) -> Result<Config, ConfigError> {
-    let (http, directory) = (http.to_string(), directory.as_os_str());
-    let options = [
-        "--name",
-        "dev",
-        "--bootstrap-expect",
-        "1",
-        "--replicas",
-        "1",
-        "--peer",
-        "127.0.0.1:0",
-    ];
-    let options = options.map(std::ffi::OsStr::new).into_iter();
-    let own = [
-        "annulus".as_ref(),
-        "--http".as_ref(),
-        http.as_ref(),
-        "--data-dir".as_ref(),
-        directory,
-    ];
-    // Nobody balances load over a single node.
-    let quiet = ["--log", "warn", "--drain-delay", "0s"].map(std::ffi::OsStr::new);
-    let insecure = insecure.then_some("--insecure".as_ref());
-    let serve = Serve::parse_from(own.into_iter().chain(options).chain(quiet).chain(insecure));
+    // Nobody balances load over a single node, so it stops without a delay.
+    let fixed = "annulus --name dev --bootstrap-expect 1 --replicas 1 --peer 127.0.0.1:0 --log warn --drain-delay 0s";
+    let (fixed, http) = (
+        fixed.split(' ').chain(insecure.then_some("--insecure")),
+        http.to_string(),
+    );
+    let words = fixed.chain(["--http", &http, "--data-dir"]).map(OsStr::new);
+    let serve = Serve::parse_from(words.chain([directory.as_os_str()]));
     // In a shell for client commands, this variable names an administrator's certificate.
     let environment = |variable: &str| std::env::var_os(variable).filter(|_| variable != "ANNULUS_CERTIFICATE");
     Config::load_with(serve.arguments, environment, annulus_config::memory_limit())

@@ -291,9 +291,9 @@ impl<'a> Server<'a> {
     /// Makes clients leave, finishes their requests, and closes their connections.
     async fn stop_serving(&self, why: Stop, service: &Service, http: JoinHandle<()>, drain: watch::Sender<bool>) {
         let (name, signal, delay) = (&self.config.name, why.signal(), self.config.drain_delay.0);
-        service.leave();
+        service.health.leave();
         // Nobody checks the health of a node that was started by hand for a moment. It should stop at once.
-        if why == Stop::Terminate && !delay.is_zero() && service.is_watched() {
+        if why == Stop::Terminate && !delay.is_zero() && service.health.is_watched() {
             tracing::info!(
                 node = %name,
                 "{signal}: GET /ready answers 503 from now on; serving requests for another {}, until load balancers have noticed",

@@ -17,18 +17,16 @@ use annulus_protocol::{
     FrameError, FrameReader, Handshake, HandshakeError, Heartbeat, Message, MessageError, Opening, Refused, Unpacker,
 };
 use annulus_ring::NodeId;
-use annulus_security::{Actor, AuditEvent, HandshakeError as TlsError, Opened, Port, Presented, Stream};
+use annulus_security::{Actor, AuditEvent, HandshakeError as TlsError, Port, Presented, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::NodeView;
 use super::connections::{Connections, HANDSHAKE_TIMEOUT, are_far, prepare};
 use super::delay_line::DelayLine;
 use super::files::Files;
-use super::inbox::Inbox;
 use super::outbox::send;
 use super::repeats::Repeats;
 use super::trust::{self, Untrusted};
@@ -62,9 +60,7 @@ enum PeerError {
 
 /// Accepts and serves the incoming connections of a node's peers.
 pub(crate) struct Acceptor {
-    inbox: Rc<Inbox>,
     connections: Rc<Connections>,
-    node: Rc<dyn NodeView>,
     waiting_room: WaitingRoom,
     /// Keeps open the connection on which each peer sends. Replacing an entry closes the peer's older connection. Sending [`Leaving`]
     /// makes the peer close it.
@@ -88,16 +84,9 @@ struct Greeted {
 
 impl Acceptor {
     /// Accepts peers from now on.
-    pub(crate) fn start(
-        listener: Rc<TcpListener>,
-        inbox: Rc<Inbox>,
-        connections: Rc<Connections>,
-        node: Rc<dyn NodeView>,
-    ) -> Rc<Acceptor> {
+    pub(crate) fn start(listener: Rc<TcpListener>, connections: Rc<Connections>) -> Rc<Acceptor> {
         let acceptor = Rc::new(Acceptor {
-            inbox,
             connections,
-            node,
             waiting_room: WaitingRoom::default(),
             keep_open: RefCell::default(),
             accepting: RefCell::default(),
@@ -192,11 +181,9 @@ impl Acceptor {
         let security = &self.connections.security;
         let open = async {
             let opened = security.accept(socket, Port::Peers, address.ip()).await;
-            let Opened {
-                mut stream,
-                presented: shown,
-            } = opened.map_err(PeerError::Tls)?;
-            *presented = shown;
+            let opened = opened.map_err(PeerError::Tls)?;
+            *presented = opened.presented;
+            let mut stream = opened.stream;
             let greeted = self.greet(&mut stream, presented.as_ref()).await?;
             Ok(greeted.map(|greeted| (stream, greeted)))
         };
@@ -243,7 +230,7 @@ impl Acceptor {
             return Err(turn_away(socket, why).await);
         }
         // The dialler cannot delay its hello, because it does not know yet who answers. So this side delays both.
-        let is_far = are_far(&self.node.answer(&theirs), &theirs);
+        let is_far = are_far(&self.connections.node.answer(&theirs), &theirs);
         let latency = if is_far {
             self.connections.latency()
         } else {
@@ -252,8 +239,8 @@ impl Acceptor {
         if !latency.is_zero() {
             tokio::time::sleep(latency).await;
         }
-        let mine = self.node.answer(&theirs);
-        match self.node.check_call(&theirs) {
+        let mine = self.connections.node.answer(&theirs);
+        match self.connections.node.check_call(&theirs) {
             Ok(()) => {
                 answer(socket, latency, Opening::Hello(mine)).await?;
                 Ok(Some(Greeted {
@@ -295,7 +282,7 @@ impl Acceptor {
         };
         let from = hello.record.id();
         let (keep_open, replaced) = oneshot::channel();
-        self.inbox.push(Input::Accepted { hello: Box::new(hello) });
+        self.connections.inbox.push(Input::Accepted { hello: Box::new(hello) });
         let (reader, mut writer) = tokio::io::split(socket);
         let mut reading = pin!(self.read_messages(reader, from, frames, keep_open));
         tokio::select! {
@@ -343,12 +330,14 @@ impl Acceptor {
         loop {
             while let Some(frame) = frames.next_frame()? {
                 let bytes = frame.len();
-                self.inbox.push_message(from, Message::decode(frame)?, bytes);
+                self.connections
+                    .inbox
+                    .push_message(from, Message::decode(frame)?, bytes);
                 if let Some(keep_open) = keep_open.take() {
                     self.keep_open.borrow_mut().insert(from, keep_open);
                 }
             }
-            self.inbox.room().await;
+            self.connections.inbox.room().await;
             if socket.read_buf(frames.space()).await? == 0 {
                 return Ok(());
             }

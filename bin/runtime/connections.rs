@@ -399,13 +399,8 @@ impl Connections {
         let connection = self.up.borrow().get(&peer).cloned();
         if let Some(connection) = connection.filter(|connection| connection.incarnation < hello.record.incarnation) {
             connection.outdated.notify_one();
-            self.until_down(peer).await;
+            self.until_one_is_down(&[peer]).await;
         }
-    }
-
-    /// Waits until there is no connection to `peer`.
-    async fn until_down(&self, peer: NodeId) {
-        self.until_one_is_down(&[peer]).await;
     }
 
     /// Waits until there is no connection to one of these peers.

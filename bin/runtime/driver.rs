@@ -83,10 +83,10 @@ pub(crate) enum Ended {
 
 /// Runs the rounds of one node and executes its effects.
 pub(crate) struct Driver<'a> {
-    pub(crate) cell: Rc<NodeCell>,
+    pub(crate) cell: &'a NodeCell,
     pub(crate) inbox: Rc<Inbox>,
-    pub(crate) connections: Rc<Connections>,
-    pub(crate) clients: Rc<Clients>,
+    pub(crate) connections: &'a Rc<Connections>,
+    pub(crate) clients: &'a Clients,
     pub(crate) sources: Sources,
     pub(crate) syncer: SyncThread,
     pub(crate) readers: &'a mut Readers,

@@ -10,7 +10,7 @@ use annulus_coordinator::Failure;
 const BETWEEN_CHECKS: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(super) struct Health {
+pub(crate) struct Health {
     is_leaving: AtomicBool,
     checked_at: Mutex<Option<Instant>>,
 }
@@ -28,8 +28,8 @@ impl Health {
         }
     }
 
-    /// From now on, health checks fail.
-    pub(super) fn leave(&self) {
+    /// From now on, health checks fail, and each response closes its connection. Requests are served as before.
+    pub(crate) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
@@ -38,7 +38,7 @@ impl Health {
     }
 
     /// Whether anything checks the health of this node.
-    pub(super) fn is_watched(&self) -> bool {
+    pub(crate) fn is_watched(&self) -> bool {
         self.checked_at().is_some_and(|at| at.elapsed() < BETWEEN_CHECKS)
     }
 

@@ -61,7 +61,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const LEAVE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Finishes the requests that peers have forwarded, and makes the peers use other nodes. So none of their clients notices the stop.
-async fn leave(cell: &NodeCell, acceptor: &Acceptor, inbox: &Inbox, connections: &Connections) {
+async fn leave(cell: &NodeCell, acceptor: &Acceptor, connections: &Connections) {
+    let inbox = &connections.inbox;
     cell.node.borrow_mut().leave();
     inbox.wake();
     // The peers answer this node only while they are connected.
@@ -125,29 +126,21 @@ impl Incarnation<'_> {
             self.regions.clone(),
             Arc::clone(&self.security),
         );
-        let acceptor = Acceptor::start(
-            Rc::clone(&self.listener),
-            Rc::clone(&inbox),
-            Rc::clone(&connections),
-            cell.clone(),
-        );
+        let acceptor = Acceptor::start(Rc::clone(&self.listener), Rc::clone(&connections));
         let observed = Observed {
-            node: cell.clone(),
-            inbox: Rc::clone(&inbox),
             connections: Rc::clone(&connections),
             clients: Rc::clone(&self.clients),
         };
         self.gauges.open(observed);
         self.clients.open();
 
-        let leaving = (Rc::clone(&cell), Rc::clone(&inbox), Rc::clone(&connections));
         let mut readers = Readers::default();
         let driver = Driver {
-            cell,
+            cell: &cell,
             sources: Sources::new(Rc::clone(&inbox)),
             inbox,
-            connections: Rc::clone(&connections),
-            clients: Rc::clone(&self.clients),
+            connections: &connections,
+            clients: &self.clients,
             syncer,
             readers: &mut readers,
             reports,
@@ -162,9 +155,8 @@ impl Incarnation<'_> {
         let ended = driver
             .run(async {
                 stop.await;
-                let (cell, inbox, connections) = leaving;
                 // Whatever takes longer fails over to another node.
-                let _ = tokio::time::timeout(LEAVE_TIMEOUT, leave(&cell, &acceptor, &inbox, &connections)).await;
+                let _ = tokio::time::timeout(LEAVE_TIMEOUT, leave(&cell, &acceptor, &connections)).await;
                 acceptor.close().await;
             })
             .await;

@@ -13,10 +13,8 @@ use annulus_node::MetricsSnapshot;
 use foldhash::HashMap;
 use tokio::sync::mpsc;
 
-use super::NodeView;
 use super::connections::Connections;
 use super::cross_region::CrossRegionTraffic;
-use super::inbox::Inbox;
 use super::service::{Clients, Scrape};
 use super::syncer::SyncCounters;
 
@@ -62,8 +60,6 @@ impl Counters {
 
 /// The parts of an open node that metrics come from.
 pub(crate) struct Observed {
-    pub(crate) node: Rc<dyn NodeView>,
-    pub(crate) inbox: Rc<Inbox>,
     pub(crate) connections: Rc<Connections>,
     pub(crate) clients: Rc<Clients>,
 }
@@ -102,7 +98,7 @@ impl Gauges {
     fn metrics_snapshot(&self, observed: Option<&Observed>) -> MetricsSnapshot {
         let closed = self.closed.borrow();
         match observed {
-            Some(observed) => observed.node.metrics_snapshot().after(&closed),
+            Some(observed) => observed.connections.node.metrics_snapshot().after(&closed),
             None => closed.clone(),
         }
     }
@@ -121,7 +117,7 @@ impl Gauges {
         let ((connections, queued_bytes), waiting) = match &*observed {
             Some(observed) => (
                 observed.connections.gauges(),
-                observed.inbox.len() + observed.clients.queued(),
+                observed.connections.inbox.len() + observed.clients.queued(),
             ),
             None => Default::default(),
         };
@@ -138,7 +134,6 @@ impl Gauges {
             syncs,
         } = &self.counters;
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let process = Process::look();
         let mut text = Text::default();
         text.counter("fdatasync_total", "Successful syncs of the storage engine.")
             .value(load(&syncs.syncs));
@@ -184,9 +179,9 @@ impl Gauges {
         text.gauge("links_waiting_bytes", "Bytes waiting to be sent to peers.")
             .value(queued_bytes);
         text.gauge("process_resident_bytes", "Resident memory.")
-            .value(process.resident_bytes);
+            .value(resident_bytes());
         text.gauge("process_open_files", "Open file descriptors.")
-            .value(process.open_files);
+            .value(std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count));
         let mut bytes_sent = text.counter("link_bytes_sent_total", "Bytes queued for peers, by kind of message.");
         for (kind, bytes) in BTreeMap::from_iter(&*sent.borrow()) {
             bytes_sent.labelled(&[("kind", kind)], bytes);
@@ -246,36 +241,12 @@ fn render_cross_region(cross_region: &CrossRegionTraffic, text: &mut Text) {
     }
 }
 
-impl std::fmt::Debug for Gauges {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Gauges")
-            .field("counters", &self.counters)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Figures of this process from `/proc`; 0 where they are not available.
-#[derive(Debug, Default)]
-struct Process {
-    resident_bytes: u64,
-    open_files: usize,
-}
-
-impl Process {
-    fn look() -> Process {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let resident = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
-        let resident_bytes = resident
-            .and_then(|kib| kib.parse().ok())
-            .map_or(0, |kib: u64| kib << 10);
-        let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-        Process {
-            resident_bytes,
-            open_files,
-        }
-    }
+/// From `/proc`; 0 where that is not available.
+fn resident_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mut lines = status.lines();
+    let resident = lines.find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
+    resident.map_or(0, |kib: u64| kib << 10)
 }
 
 #[cfg(test)]

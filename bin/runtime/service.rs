@@ -194,7 +194,7 @@ pub(crate) type Scrape = oneshot::Sender<String>;
 pub(crate) struct Service {
     queue: Arc<RequestQueue>,
     admission: Admission,
-    health: Arc<Health>,
+    pub(crate) health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
     /// `--timeout`.
     timeout: Duration,
@@ -229,16 +229,6 @@ impl Service {
             .name("annulus-timeout".to_owned())
             .spawn(work)
             .map(drop)
-    }
-
-    /// From now on, health checks fail, and each response closes its connection. Requests are served as before.
-    pub(crate) fn leave(&self) {
-        self.health.leave();
-    }
-
-    /// Whether anything checks the health of this node.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.health.is_watched()
     }
 
     /// Passes a request to the node and waits for its answer.

@@ -165,7 +165,7 @@ impl Peer {
         // The wildcard address, so that the tests can reach this peer at several loopback addresses.
         let listener = Rc::new(TcpListener::bind("0.0.0.0:0").await.unwrap());
         let port = listener.local_addr().unwrap().port();
-        let _acceptor = Acceptor::start(listener, Rc::clone(&inbox), Rc::clone(&connections), node.clone());
+        let _acceptor = Acceptor::start(listener, Rc::clone(&connections));
         Peer {
             node,
             inbox,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use annulus_commands::kafka::{Access, Target, parse_route};
 use annulus_ring::Bucket;
 
-use crate::{Config, ConfigError};
+use crate::{Config, ConfigError, refuse};
 
 impl Config {
     /// The Kafka cluster that this node copies to.
@@ -27,32 +27,29 @@ impl Config {
     pub(crate) fn check_kafka(&self) -> Result<(), ConfigError> {
         match (self.kafka_buckets.is_empty(), self.kafka_brokers.is_empty()) {
             (true, false) => {
-                return Err(ConfigError::new(
-                    "kafka-brokers",
-                    "needs --kafka-buckets, which says what to copy",
-                ));
+                return refuse("kafka-brokers", "needs --kafka-buckets, which says what to copy");
             }
-            (false, true) => return Err(ConfigError::new("kafka-buckets", "needs --kafka-brokers")),
+            (false, true) => return refuse("kafka-buckets", "needs --kafka-brokers"),
             _ => {}
         }
         match (&self.kafka_user, &self.kafka_password_file) {
-            (Some(_), None) => return Err(ConfigError::new("kafka-user", "needs --kafka-password-file")),
-            (None, Some(_)) => return Err(ConfigError::new("kafka-password-file", "needs --kafka-user")),
+            (Some(_), None) => return refuse("kafka-user", "needs --kafka-password-file"),
+            (None, Some(_)) => return refuse("kafka-password-file", "needs --kafka-user"),
             _ => {}
         }
         let mut topics = BTreeSet::new();
         for route in &self.kafka_buckets {
             let (bucket, topic) = parse_route(route);
             if let Err(error) = Bucket::parse(bucket) {
-                return Err(ConfigError::new("kafka-buckets", &format!("{route:?}: {error}")));
+                return refuse("kafka-buckets", &format!("{route:?}: {error}"));
             }
             if !is_topic(topic) {
                 let detail = format!("{topic:?} cannot be a topic: use 1 to 249 characters from a-z A-Z 0-9 . _ -");
-                return Err(ConfigError::new("kafka-buckets", &detail));
+                return refuse("kafka-buckets", &detail);
             }
             if !topics.insert(topic) {
                 let detail = format!("topic {topic} is named twice; each bucket needs a topic of its own");
-                return Err(ConfigError::new("kafka-buckets", &detail));
+                return refuse("kafka-buckets", &detail);
             }
         }
         Ok(())

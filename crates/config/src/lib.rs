@@ -116,7 +116,7 @@ fn node() -> Settings {
 options! {
     required {
         /// Name of this node, unique in the cluster: 1 to 64 characters from a-z A-Z 0-9 . _ -
-        #[arg(value_name = "NAME", value_parser = parse_name)]
+        #[arg(value_name = "NAME", value_parser = NodeName::parse)]
         name: NodeName,
         /// Data directory; it belongs to this node for good, and no other node can use it
         #[arg(value_name = "DIR")]
@@ -356,7 +356,6 @@ impl Config {
 
     /// Checks the options that depend on each other, and the ranges.
     fn check(&self) -> Result<(), ConfigError> {
-        let refuse = |option: &str, detail: &str| Err(ConfigError::new(option, detail));
         if self.data_dir.as_os_str().is_empty() {
             return refuse("data-dir", "is empty");
         }
@@ -426,10 +425,7 @@ impl Config {
         ];
         for (option, span) in times {
             if !(Duration::from_millis(10)..=Duration::from_secs(366 * 86_400)).contains(&span.0) {
-                return Err(ConfigError::new(
-                    option,
-                    &format!("{span} is not between 10ms and one year"),
-                ));
+                return refuse(option, &format!("{span} is not between 10ms and one year"));
             }
         }
         if self.region_latency > LARGEST_REGION_LATENCY {
@@ -437,7 +433,7 @@ impl Config {
                 "{} is more than {LARGEST_REGION_LATENCY}; the nodes could not greet each other in time",
                 self.region_latency
             );
-            return Err(ConfigError::new("region-latency", &detail));
+            return refuse("region-latency", &detail);
         }
         let largest = LARGEST_VALUE_LIMIT;
         if self.max_value_bytes > largest {
@@ -445,14 +441,14 @@ impl Config {
                 "{} is more than {largest}, the largest value that annulus supports",
                 self.max_value_bytes
             );
-            return Err(ConfigError::new("max-value-bytes", &detail));
+            return refuse("max-value-bytes", &detail);
         }
         if self.recorder_bytes > Size(1 << 30) {
             let detail = format!(
                 "{} is more than 1GiB; the node pauses while it copies a recording",
                 self.recorder_bytes
             );
-            return Err(ConfigError::new("recorder-bytes", &detail));
+            return refuse("recorder-bytes", &detail);
         }
         let rates = [
             ("catch-up-rate", self.catch_up_rate),
@@ -463,7 +459,7 @@ impl Config {
                 let detail = format!(
                     "{rate} per second is less than {LEAST_CATCH_UP_RATE}; owners would time out before they get an answer"
                 );
-                return Err(ConfigError::new(option, &detail));
+                return refuse(option, &detail);
             }
         }
         if self.max_inflight_bytes < self.max_value_bytes {
@@ -471,7 +467,7 @@ impl Config {
                 "{} is less than --max-value-bytes {}",
                 self.max_inflight_bytes, self.max_value_bytes
             );
-            return Err(ConfigError::new("max-inflight-bytes", &detail));
+            return refuse("max-inflight-bytes", &detail);
         }
         Ok(())
     }
@@ -486,6 +482,10 @@ const LARGEST_REGION_LATENCY: Span = Span(Duration::from_secs(2));
 /// A value must fit into a frame between nodes, together with its key, context and metadata.
 const LARGEST_VALUE_LIMIT: Size = Size(LARGEST_VALUE_BYTES);
 
+fn refuse(option: &str, detail: &str) -> Result<(), ConfigError> {
+    Err(ConfigError::new(option, detail))
+}
+
 fn missing(field: &str) -> ConfigError {
     let option = field.replace('_', "-");
     let detail = format!(
@@ -493,10 +493,6 @@ fn missing(field: &str) -> ConfigError {
         layers::variable(&option)
     );
     ConfigError::new(&option, &detail)
-}
-
-fn parse_name(text: &str) -> Result<NodeName, String> {
-    NodeName::parse(text).map_err(|error| error.to_string())
 }
 
 fn parse_place(text: &str) -> Result<String, String> {

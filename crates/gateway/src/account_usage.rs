@@ -100,28 +100,17 @@ impl AccountUsages {
     pub(crate) fn render(&self) -> String {
         let accounts = lock(&self.accounts);
         let mut text = Text::default();
-        type Count = fn(&AccountUsage) -> &AtomicU64;
-        let counters: [(&str, &str, Count); 3] = [
-            ("account_requests_total", "Requests of an account.", |usage| {
-                &usage.requests
-            }),
-            (
-                "account_bytes_total",
-                "Bytes received from and sent to an account.",
-                |usage| &usage.bytes,
-            ),
-            (
-                "account_limited_total",
-                "Requests that the limits of an account have refused or delayed.",
-                |usage| &usage.limited,
-            ),
-        ];
-        for (name, help, count) in counters {
+        let mut counter = |name, help, count: fn(&AccountUsage) -> &AtomicU64| {
             let mut samples = text.counter(name, help);
             for (account, usage) in &*accounts {
                 samples.labelled(&[("account", account.as_str())], count(usage).load(Relaxed));
             }
-        }
+        };
+        counter("account_requests_total", "Requests of an account.", |of| &of.requests);
+        let help = "Bytes received from and sent to an account.";
+        counter("account_bytes_total", help, |of| &of.bytes);
+        let help = "Requests that the limits of an account have refused or delayed.";
+        counter("account_limited_total", help, |of| &of.limited);
         let mut samples = text.gauge("account_connections", "Open connections of an account.");
         for (account, usage) in &*accounts {
             samples.labelled(&[("account", account.as_str())], usage.connections.load(Relaxed));

@@ -241,7 +241,7 @@ impl Drop for Held {
 }
 
 /// The same bytes, which keep a guard until their last clone is dropped.
-pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+pub fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
     struct Guarded<G>(Bytes, G);
     impl<G> AsRef<[u8]> for Guarded<G> {
         fn as_ref(&self) -> &[u8] {

@@ -54,7 +54,9 @@ pub(crate) fn condition_failed(etag: Option<u128>) -> Failure {
     Failure::ConditionFailed { etag, region: None }
 }
 
-pub(crate) fn request((bucket, key): (&Bucket, &Key), operation: Operation, options: Options) -> KeyRequest {
+/// A request without an idempotency key.
+#[inline]
+pub fn key_request((bucket, key): (&Bucket, &Key), operation: Operation, options: Options) -> KeyRequest {
     KeyRequest {
         bucket: bucket.clone(),
         key: key.clone(),
@@ -90,7 +92,7 @@ impl<T: Transport> Client<T> {
         session: Session,
     ) -> Result<Found, Refusal> {
         let mut answer = self
-            .ask(session.with(request(address, Operation::Get, options)))
+            .ask(session.with(key_request(address, Operation::Get, options)))
             .await?;
         if let Answer::InSession { answer: inner, .. } = answer {
             answer = *inner;

@@ -16,7 +16,7 @@ use annulus_ring::{Bucket, Key};
 
 use crate::{
     Client, Expiry, Past, Refusal, Session, Transport, WriteCondition,
-    keys::{condition_failed, modified, request},
+    keys::{condition_failed, key_request, modified},
 };
 
 /// Without a `timeout`, no attempt begins after this time.
@@ -98,7 +98,7 @@ impl<T: Transport> Client<T> {
                 token: None,
                 condition: Some(Condition::Touched(found.etag)),
             };
-            let write = request(touch.address, operation, touch.expiry.add_to(options));
+            let write = key_request(touch.address, operation, touch.expiry.add_to(options));
             match self.ask(touch.session.clone().with(write)).await {
                 Err(Failure::ConditionFailed { .. }) => {}
                 Err(Failure::Contended { .. }) => outcome = Outcome::Unknown,

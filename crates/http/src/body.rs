@@ -8,6 +8,7 @@ use std::{
 
 use annulus_gateway::{Gate, Held};
 use bytes::Bytes;
+use http::request::Parts;
 use http_body::Body as _;
 use hyper::body::Incoming;
 
@@ -15,6 +16,7 @@ use crate::{
     activity::{Activity, Phase},
     limits::{MAX_DECLARATION_BYTES, READ_BUFFER_BYTES},
     problem::{MALFORMED_REQUEST, Problem, VALUE_TOO_LARGE},
+    routes::buckets::accept_json,
     state::Connection,
     text,
 };
@@ -72,7 +74,8 @@ impl RequestBody {
     }
 
     /// Reads the JSON body of a request that is not about keys, and notes it for the audit log.
-    pub(crate) async fn document(self, connection: &Connection) -> Result<Bytes, Problem> {
+    pub(crate) async fn document(self, connection: &Connection, head: &Parts) -> Result<Bytes, Problem> {
+        accept_json(&head.headers)?;
         let (body, _held) = self.read(MAX_DECLARATION_BYTES, connection.gate()).await?;
         let document = body.slice_ref(text::json(&body)?);
         connection.note_document(document.clone());

@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::{
     lookup::Lookup as _,
-    problem::{INVALID_HEADER, Problem, condition_failed},
+    problem::{Problem, condition_failed, invalid_header},
     siblings::Form,
 };
 
@@ -31,25 +31,6 @@ pub(crate) struct Tag {
     weak: bool,
     value: u128,
     form: Form,
-}
-
-/// What a read of a key would send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Selected {
-    pub(crate) etag: u128,
-    pub(crate) form: Form,
-    /// Seconds since 1970.
-    pub(crate) modified: u64,
-}
-
-impl Selected {
-    pub(crate) fn new(etag: u128, form: Form, versions: &[Version]) -> Selected {
-        Selected {
-            etag,
-            form,
-            modified: modified(versions),
-        }
-    }
 }
 
 impl Tags {
@@ -174,8 +155,14 @@ pub(crate) fn combine(if_match: Option<Tags>, if_none_match: Option<Tags>) -> Re
         (None, None) => Ok(None),
         (Some(tags), None) => Ok(Some(tags.strong())),
         (None, Some(Tags::Any)) => Ok(Some(Condition::Absent)),
-        (None, Some(Tags::List(_))) => Err(of_header(&header::IF_NONE_MATCH, "on a write, only `*` is supported")),
-        (Some(_), Some(_)) => Err(of_header(&header::IF_MATCH, "it cannot be combined with If-None-Match")),
+        (None, Some(Tags::List(_))) => Err(invalid_header(
+            header::IF_NONE_MATCH,
+            "on a write, only `*` is supported",
+        )),
+        (Some(_), Some(_)) => Err(invalid_header(
+            header::IF_MATCH,
+            "it cannot be combined with If-None-Match",
+        )),
     }
 }
 
@@ -205,17 +192,17 @@ impl ReadConditions {
     }
 
     /// Evaluates the conditions in the order of RFC 9110 §13.2.2, for a key that holds a value.
-    pub(crate) fn judge(&self, selected: Selected) -> Verdict {
+    pub(crate) fn judge(&self, etag: u128, form: Form, versions: &[Version]) -> Verdict {
         let has_failed = match &self.if_match {
             Some(tags) => match tags.strong() {
-                Condition::Match(etags) => !etags.contains(&selected.etag),
+                Condition::Match(etags) => !etags.contains(&etag),
                 _ => false,
             },
-            None => self.unmodified_since.is_some_and(|date| selected.modified > date),
+            None => self.unmodified_since.is_some_and(|date| modified(versions) > date),
         };
         match &self.if_none_match {
             _ if has_failed => Verdict::Failed,
-            Some(tags) if tags.matches_weakly(selected.etag, selected.form) => Verdict::NotModified,
+            Some(tags) if tags.matches_weakly(etag, form) => Verdict::NotModified,
             _ => Verdict::Send,
         }
     }
@@ -246,16 +233,10 @@ impl ReadConditions {
 }
 
 fn malformed(name: &HeaderName) -> Problem {
-    of_header(
+    invalid_header(
         name,
         "it must be `*` or a comma-separated list of entity tags in double quotes, as in the ETag header",
     )
-}
-
-fn of_header(name: &HeaderName, detail: &str) -> Problem {
-    INVALID_HEADER
-        .because(format!("{name}: {detail}"))
-        .fact("header", name.as_str())
 }
 
 #[cfg(test)]
@@ -304,13 +285,7 @@ mod tests {
 
     #[test]
     fn reads_compare_weakly_and_writes_strongly() {
-        let judge = |conditions: &ReadConditions, etag| {
-            conditions.judge(Selected {
-                etag,
-                form: Form::Json,
-                modified: 0,
-            })
-        };
+        let judge = |conditions: &ReadConditions, etag| conditions.judge(etag, Form::Json, &[]);
         let weak = ReadConditions {
             if_none_match: Tags::parse(TWO),
             ..ReadConditions::default()

@@ -55,17 +55,13 @@ impl Socket {
         }
         if let Some(pause) = &mut self.pause {
             let is_over = pause.as_mut().poll(cx).is_ready();
-            if !is_over && !self.has_left(cx) {
+            // Clients that have left must not take up connections. hyper does not notice that before it writes.
+            if !is_over && !self.stream.has_ended(cx) {
                 return Poll::Pending;
             }
             self.pause = None;
         }
         Poll::Ready(())
-    }
-
-    /// Whether the client has closed its side. Clients that have left must not take up connections. hyper does not notice it before it writes.
-    fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
-        self.stream.has_ended(cx)
     }
 
     /// Whether a write now is hyper's own error response. hyper writes one only while no request is in progress, and
@@ -185,7 +181,7 @@ impl AsyncWrite for Socket {
         ready!(self.poll_sent(cx, AsyncWrite::poll_flush))?;
         self.activity.note_flushed();
         // hyper flushes whenever the connection's task runs.
-        if self.activity.phase() == Phase::Waiting && self.has_left(cx) {
+        if self.activity.phase() == Phase::Waiting && self.stream.has_ended(cx) {
             self.activity.abandon();
         }
         Poll::Ready(Ok(()))

@@ -7,8 +7,8 @@ use crate::{
     limits::{MAX_CONTENT_TYPE_BYTES, MAX_META_BYTES, MAX_META_COUNT},
     lookup::Lookup as _,
     problem::{
-        HEADERS_TOO_LARGE, INVALID_CONTEXT, INVALID_HEADER, INVALID_SESSION, Kind, Problem,
-        UNSUPPORTED_CONTENT_ENCODING, UNSUPPORTED_CONTENT_TYPE,
+        HEADERS_TOO_LARGE, INVALID_CONTEXT, INVALID_SESSION, Kind, Problem, UNSUPPORTED_CONTENT_ENCODING,
+        UNSUPPORTED_CONTENT_TYPE, invalid_header,
     },
     response::{self, META_PREFIX},
 };
@@ -126,9 +126,7 @@ pub(crate) fn meta(headers: &HeaderMap) -> Result<Vec<(String, String)>, Problem
 }
 
 pub(crate) fn bad_meta(name: &str, why: &str) -> Problem {
-    INVALID_HEADER
-        .because(format!("{META_PREFIX}{name}: {why}"))
-        .fact("header", format!("{META_PREFIX}{name}"))
+    invalid_header(format!("{META_PREFIX}{name}"), why)
 }
 
 pub(crate) fn check_meta_size(meta: &[(String, String)]) -> Result<(), Problem> {

@@ -11,7 +11,7 @@ use crate::{
     headers,
     lookup::Lookup as _,
     percent::decode_query,
-    problem::{INVALID_HEADER, Problem},
+    problem::{INVALID_HEADER, Problem, invalid_header},
     response::META_PREFIX,
     state::Connection,
 };
@@ -56,55 +56,48 @@ impl Keyed {
             is_tentative: self.is_tentative,
         }
     }
+}
 
-    /// An eventual bucket would do a repeated request twice, so it refuses a client that relies on the key.
-    pub(crate) async fn check_bucket(&self, connection: &Rc<Connection>, bucket: &Bucket) -> Result<(), Problem> {
-        if self.is_tentative || connection.is_strong(bucket).await? {
-            return Ok(());
-        }
-        let detail = format!(
-            "{KEY}: only a strong bucket recognises a retry, and {bucket} is eventual; leave the header out, or use a strong bucket; \
+/// Adds the rest of the request. A batch has an empty `key`. Returns `None` if the request has no `Idempotency-Key`, or an eventual bucket
+/// ignores its invalid headers.
+pub(crate) async fn complete(
+    keyed: Option<Box<Keyed>>,
+    connection: &Rc<Connection>,
+    (bucket, key): (&Bucket, &[u8]),
+    body: &[u8],
+) -> Result<Option<Box<Idempotency>>, Problem> {
+    let Some(keyed) = keyed else { return Ok(None) };
+    // An eventual bucket would do a repeated request twice, so it refuses a client that relies on the key.
+    if !keyed.is_tentative && !connection.is_strong(bucket).await? {
+        let why = format!(
+            "only a strong bucket recognises a retry, and {bucket} is eventual; leave the header out, or use a strong bucket; \
              nothing was done"
         );
-        Err(INVALID_HEADER.because(detail).fact("header", KEY.as_str()))
+        return Err(invalid_header(KEY, &why));
     }
-
-    /// Adds the rest of the request. A batch has an empty `key`. Returns `None` if an eventual bucket ignores invalid headers.
-    pub(crate) async fn complete(
-        self,
-        connection: &Rc<Connection>,
-        (bucket, key): (&Bucket, &[u8]),
-        body: &[u8],
-    ) -> Result<Option<Box<Idempotency>>, Problem> {
-        self.check_bucket(connection, bucket).await?;
-        let (given, lifetime) = match self.given {
-            Ok(given) => given,
-            Err(problem) if connection.is_strong(bucket).await? => return Err(problem),
-            Err(_) => return Ok(None),
-        };
-        let parts = [
-            self.head,
-            xxh3_128(bucket.as_str().as_bytes()),
-            xxh3_128(key),
-            xxh3_128(body),
-        ];
-        Ok(Some(Box::new(Idempotency {
-            key: connection.hash_idempotency_key(&given)?,
-            request: xxh3_128(parts.map(u128::to_le_bytes).as_flattened()),
-            lifetime,
-        })))
-    }
+    let (given, lifetime) = match keyed.given {
+        Ok(given) => given,
+        Err(problem) if connection.is_strong(bucket).await? => return Err(problem),
+        Err(_) => return Ok(None),
+    };
+    let parts = [
+        keyed.head,
+        xxh3_128(bucket.as_str().as_bytes()),
+        xxh3_128(key),
+        xxh3_128(body),
+    ];
+    Ok(Some(Box::new(Idempotency {
+        key: connection.hash_idempotency_key(&given)?,
+        request: xxh3_128(parts.map(u128::to_le_bytes).as_flattened()),
+        lifetime,
+    })))
 }
 
 fn parse(headers: &HeaderMap) -> Result<(String, Duration), Problem> {
     let text = |name: HeaderName| {
         headers::token(headers, &name, INVALID_HEADER).map_err(|problem| problem.fact("header", name.as_str()))
     };
-    let invalid = |name: HeaderName, detail: &str| {
-        INVALID_HEADER
-            .because(format!("{name}: {detail}; nothing was done"))
-            .fact("header", name.as_str())
-    };
+    let invalid = |name: HeaderName, detail: &str| invalid_header(name, &format!("{detail}; nothing was done"));
     let key = text(KEY)?.unwrap_or_default();
     let unquoted = key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let key = unquoted.unwrap_or(&key);

@@ -5,13 +5,13 @@ use std::{borrow::Cow, ops::RangeInclusive, time::Duration};
 use annulus_api::routes::Verb;
 use annulus_causality::Provenance;
 use annulus_coordinator::{Durability, Level, LevelError, Mode, Options};
+use annulus_gateway::Expiry;
 
 use crate::{
     expiry,
     percent::{BadEscape, decode_query},
     problem::{INVALID_PARAMETER, Problem, UNKNOWN_PARAMETER},
 };
-use annulus_gateway::Expiry;
 
 /// The range of `?timeout=`.
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(5 * 60);
@@ -115,9 +115,7 @@ pub(crate) fn of_read(query: Option<&str>) -> Result<ReadParameters, Problem> {
     let [r, w, sloppy, durability, timeout] = OPTIONS;
     let known = ["siblings", "wait", "stale", r, w, sloppy, durability, timeout];
     let [siblings, wait, stale, options @ ..] = parse(query, known)?;
-    let wait = wait
-        .map(|value| duration("wait", &value, TIMEOUTS, "it must be from 1ms to 5m, such as `30s`"))
-        .transpose()?;
+    let wait = duration("wait", &wait, TIMEOUTS, "it must be from 1ms to 5m, such as `30s`")?;
     let wanted = match siblings {
         None => Wanted::All,
         Some(value) if &*value == b"latest" => Wanted::Latest,
@@ -147,9 +145,7 @@ pub(crate) fn put_options(query: Option<&str>) -> Result<(Options, Option<Expiry
 }
 
 fn expiry(ttl: Given<'_>, expires: Given<'_>) -> Result<Option<Expiry>, Problem> {
-    let ttl = ttl.as_deref().map(|value| text("ttl", value)).transpose()?;
-    let expires = expires.as_deref().map(|value| text("expires", value)).transpose()?;
-    expiry::parse(ttl.as_deref(), expires.as_deref())
+    expiry::parse(text("ttl", &ttl)?, text("expires", &expires)?)
 }
 
 /// Whether a POST of a key asks for this operation.
@@ -186,7 +182,7 @@ pub(crate) fn provenance(lineage: &Given<'_>) -> Result<Provenance, Problem> {
 }
 
 /// The value of a parameter, if the client gave one.
-type Given<'q> = Option<Cow<'q, [u8]>>;
+pub(crate) type Given<'q> = Option<Cow<'q, [u8]>>;
 
 /// Parses the parameters of an operation on a counter, set or map: its options, its expiry, and the values of `op`, `by`, `to`, `lineage` and `field`.
 pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Expiry>, [Given<'_>; 5]), Problem> {
@@ -206,21 +202,15 @@ pub(crate) fn change_options(query: Option<&str>) -> Result<(Options, Option<Exp
 const OPTIONS: [&str; 5] = ["r", "w", "sloppy", "durability", "timeout"];
 
 /// Parses the values of [`OPTIONS`], given in the same order.
-fn to_options(values: [Given<'_>; 5]) -> Result<Options, Problem> {
+pub(crate) fn to_options(values: [Given<'_>; 5]) -> Result<Options, Problem> {
     let [r, w, sloppy, durability, timeout] = values;
     Ok(Options {
-        r: r.map(|value| level("r", &text("r", &value)?)).transpose()?,
-        w: w.map(|value| level("w", &text("w", &value)?)).transpose()?,
-        mode: mode(sloppy)?,
-        durability: durability
-            .map(|value| self::durability(&text("durability", &value)?))
-            .transpose()?,
-        timeout: timeout
-            .map(|value| self::timeout(&text("timeout", &value)?))
-            .transpose()?,
-        ttl: None,
-        expires: None,
-        is_stale: false,
+        r: given("r", &r, |text| level("r", text))?,
+        w: given("w", &w, |text| level("w", text))?,
+        mode: flag("sloppy", sloppy)?.map(|is_sloppy| if is_sloppy { Mode::Sloppy } else { Mode::Strict }),
+        durability: given("durability", &durability, self::durability)?,
+        timeout: given("timeout", &timeout, self::timeout)?,
+        ..Options::default()
     })
 }
 
@@ -247,11 +237,19 @@ fn bad_escape(BadEscape(at): BadEscape, name: &str) -> Problem {
     INVALID_PARAMETER.because(detail).fact("parameter", name)
 }
 
-/// Checks that a value is UTF-8.
-pub(crate) fn text<'v>(name: &'static str, value: &'v [u8]) -> Result<Cow<'v, str>, Problem> {
-    std::str::from_utf8(value)
-        .map(Cow::Borrowed)
-        .map_err(|_| invalid(name, "it is not UTF-8"))
+/// The value of a parameter, if it is given. It must be UTF-8.
+pub(crate) fn text<'v>(name: &'static str, value: &'v Given<'_>) -> Result<Option<&'v str>, Problem> {
+    let text = value.as_deref().map(str::from_utf8).transpose();
+    text.map_err(|_| invalid(name, "it is not UTF-8"))
+}
+
+/// Parses the [`text`] of a parameter.
+pub(crate) fn given<T>(
+    name: &'static str,
+    value: &Given<'_>,
+    parse: impl FnOnce(&str) -> Result<T, Problem>,
+) -> Result<Option<T>, Problem> {
+    text(name, value)?.map(parse).transpose()
 }
 
 /// Parses a consistency level.
@@ -260,19 +258,11 @@ pub(crate) fn level(name: &'static str, text: &str) -> Result<Level, Problem> {
         .map_err(|error: LevelError| invalid(name, &error.to_string()))
 }
 
-/// Parses `?sloppy=`.
-pub(crate) fn mode(sloppy: Given<'_>) -> Result<Option<Mode>, Problem> {
-    Ok(flag("sloppy", sloppy)?.map(|is_sloppy| if is_sloppy { Mode::Sloppy } else { Mode::Strict }))
-}
-
 /// Parses `true` or `false`.
 pub(crate) fn flag(name: &'static str, value: Given<'_>) -> Result<Option<bool>, Problem> {
-    let Some(value) = value else { return Ok(None) };
-    match &*text(name, &value)? {
-        "true" => Ok(Some(true)),
-        "false" => Ok(Some(false)),
-        _ => Err(invalid(name, "it must be `true` or `false`")),
-    }
+    given(name, &value, |text| {
+        text.parse().map_err(|_| invalid(name, "it must be `true` or `false`"))
+    })
 }
 
 pub(crate) fn durability(text: &str) -> Result<Durability, Problem> {
@@ -296,15 +286,16 @@ pub(crate) fn ttl(text: &str) -> Result<Duration, Problem> {
 /// Parses a duration within a range. `expected` says which values are valid.
 pub(crate) fn duration(
     name: &'static str,
-    value: &[u8],
+    value: &Given<'_>,
     range: RangeInclusive<Duration>,
     expected: &str,
-) -> Result<Duration, Problem> {
-    let duration = humantime::parse_duration(&text(name, value)?);
-    duration
-        .ok()
-        .filter(|duration| range.contains(duration))
-        .ok_or_else(|| invalid(name, expected))
+) -> Result<Option<Duration>, Problem> {
+    given(name, value, |text| {
+        let duration = humantime::parse_duration(text).ok();
+        duration
+            .filter(|duration| range.contains(duration))
+            .ok_or_else(|| invalid(name, expected))
+    })
 }
 
 /// Parses a timeout such as `750ms` or `2s`.

@@ -25,35 +25,21 @@ fn decode(text: &[u8], plus: u8) -> Result<Cow<'_, [u8]>, BadEscape> {
     bytes.extend_from_slice(&text[..first]);
     let mut at = first;
     while let Some(&byte) = text.get(at) {
-        match byte {
-            b'%' => {
-                let (high, low) = (digit(text, at + 1), digit(text, at + 2));
-                let (Some(high), Some(low)) = (high, low) else {
-                    return Err(BadEscape(at));
-                };
-                bytes.push(high << 4 | low);
-                at += 3;
-            }
-            b'+' => {
-                bytes.push(plus);
-                at += 1;
-            }
-            other => {
-                bytes.push(other);
-                at += 1;
-            }
-        }
+        let (decoded, length) = match byte {
+            b'%' => (escaped(text, at).ok_or(BadEscape(at))?, 3),
+            b'+' => (plus, 1),
+            other => (other, 1),
+        };
+        bytes.push(decoded);
+        at += length;
     }
     Ok(Cow::Owned(bytes))
 }
 
-fn digit(text: &[u8], at: usize) -> Option<u8> {
-    match *text.get(at)? {
-        digit @ b'0'..=b'9' => Some(digit - b'0'),
-        digit @ b'a'..=b'f' => Some(digit - b'a' + 10),
-        digit @ b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
+/// The byte that the two digits after `at` stand for.
+fn escaped(text: &[u8], at: usize) -> Option<u8> {
+    let digit = |at| char::from(*text.get::<usize>(at)?).to_digit(16);
+    Some((digit(at + 1)? << 4 | digit(at + 2)?) as u8)
 }
 
 #[cfg(test)]

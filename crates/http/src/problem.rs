@@ -205,12 +205,12 @@ impl Problem {
     }
 
     pub(crate) fn into_response(self) -> Response {
-        let mut response = response::new(self.status(), Body::full(self.to_json()));
-        let headers = response.headers_mut();
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/problem+json"),
+        let mut response = response::typed(
+            self.status(),
+            "application/problem+json",
+            Body::full(response::to_json(&self)),
         );
+        let headers = response.headers_mut();
         if let Some(seconds) = self.retry_after_header() {
             headers.insert(header::RETRY_AFTER, seconds);
         }
@@ -224,7 +224,7 @@ impl Problem {
         let status = self.status();
         let reason = status.canonical_reason().unwrap_or_default();
         let date = httpdate::fmt_http_date(SystemTime::now());
-        let body = self.to_json();
+        let body = response::to_json(self);
         let mut head = format!(
             "HTTP/1.1 {} {reason}\r\ncontent-type: application/problem+json\r\n",
             status.as_u16()
@@ -241,10 +241,6 @@ impl Problem {
         let mut bytes = head.into_bytes();
         bytes.extend_from_slice(&body);
         bytes.into()
-    }
-
-    fn to_json(&self) -> Bytes {
-        response::to_json(self)
     }
 }
 
@@ -434,6 +430,12 @@ impl From<Failure> for Problem {
             Failure::Damaged { .. } => DAMAGED_RECORD.because(detail),
         }
     }
+}
+
+/// Refuses a header, and says why.
+pub(crate) fn invalid_header(name: impl std::fmt::Display, why: &str) -> Problem {
+    let problem = INVALID_HEADER.because(format!("{name}: {why}"));
+    problem.fact("header", name.to_string())
 }
 
 /// `412` with the key's current entity tag.

@@ -8,9 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use annulus_causality::{Count, Timestamp, Version, revision_of};
-use annulus_coordinator::Served;
-use annulus_coordinator::is_forever;
+use annulus_causality::{Count, Version, revision_of};
+use annulus_coordinator::{Served, is_forever};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use http_body::{Frame, SizeHint};
@@ -110,11 +109,21 @@ pub(crate) fn new(status: StatusCode, body: Body) -> Response {
     response
 }
 
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    let mut response = new(status, Body::full(to_json(value)));
+/// A response with this content type.
+pub(crate) fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Response {
+    let (mut response, content_type) = (new(status, body), HeaderValue::from_static(content_type));
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+}
+
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    typed(status, "application/json", Body::full(to_json(value)))
+}
+
+/// Forbids caches to keep the response.
+pub(crate) fn no_store(mut response: Response) -> Response {
+    let no_store = HeaderValue::from_static("no-store");
+    response.headers_mut().insert(header::CACHE_CONTROL, no_store);
     response
 }
 
@@ -241,7 +250,12 @@ pub(crate) fn describe(version: &Version, headers: &mut HeaderMap) {
 /// Adds `Last-Modified` and `Annulus-Expires`.
 pub(crate) fn date(version: &Version, headers: &mut HeaderMap) {
     let mut text = *b"Sun, 06 Nov 1994 08:49:37 GMT";
-    if write!(&mut text[..], "{}", httpdate::HttpDate::from(wall(version.modified))).is_ok()
+    if write!(
+        &mut text[..],
+        "{}",
+        httpdate::HttpDate::from(at(version.modified.millis))
+    )
+    .is_ok()
         && let Ok(date) = HeaderValue::from_bytes(&text)
     {
         headers.insert(header::LAST_MODIFIED, date);
@@ -251,7 +265,7 @@ pub(crate) fn date(version: &Version, headers: &mut HeaderMap) {
 
 /// When a value was written, as RFC 3339.
 pub(crate) fn modified(version: &Version) -> String {
-    humantime::format_rfc3339_millis(wall(version.modified)).to_string()
+    time(version.modified.millis)
 }
 
 /// When a value expires, as RFC 3339.
@@ -262,11 +276,6 @@ pub(crate) fn expires(version: &Version) -> Option<String> {
 /// A wall-clock time in milliseconds since the Unix epoch, as RFC 3339.
 pub(crate) fn time(millis: u64) -> String {
     humantime::format_rfc3339_millis(at(millis)).to_string()
-}
-
-/// The wall-clock time of a stamp.
-fn wall(stamp: Timestamp) -> SystemTime {
-    at(stamp.millis)
 }
 
 /// Later times are shown as this one, because dates have years of four digits.

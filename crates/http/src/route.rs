@@ -227,8 +227,8 @@ async fn dispatch(
     let handled = match (target.resource, target.named) {
         (Resource::Key, Named::Key(bucket, key)) => match verb {
             Verb::Get => kv::read(connection, bucket, key, head, entered).await,
-            Verb::Put => kv::put(connection, bucket, key, head, body).await,
-            Verb::Delete => kv::delete(connection, bucket, key, head).await,
+            Verb::Put => kv::put_or_delete(connection, bucket, key, head, Some(body)).await,
+            Verb::Delete => kv::put_or_delete(connection, bucket, key, head, None).await,
             // The table has refused `PATCH`.
             Verb::Post | Verb::Patch => Box::pin(change::post(connection, bucket, key, take(head), body)).await,
         },

@@ -72,18 +72,10 @@ pub(crate) fn exact<'v>(found: &'v Found) -> Response {
 /// The `300` response with several versions.
 pub(crate) fn respond(versions: &[Version], etag: u128, form: Form) -> Response {
     match form {
-        Form::Json => {
-            #[derive(Serialize)]
-            struct Siblings<'v> {
-                siblings: Vec<Sibling<'v>>,
-            }
-            response::json(
-                StatusCode::MULTIPLE_CHOICES,
-                &Siblings {
-                    siblings: list(versions),
-                },
-            )
-        }
+        Form::Json => response::json(
+            StatusCode::MULTIPLE_CHOICES,
+            &BTreeMap::from([("siblings", list(versions))]),
+        ),
         Form::Multipart => multipart(versions, etag),
     }
 }

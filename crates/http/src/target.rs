@@ -120,6 +120,11 @@ fn bucket(text: &str) -> Result<Bucket, Problem> {
     Bucket::parse(name).map_err(|error| problem(error.to_string(), name.as_bytes()))
 }
 
+/// Parses the name of a bucket in a body.
+pub(crate) fn bucket_named(name: &str) -> Result<Bucket, Problem> {
+    Bucket::parse(name).map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", name))
+}
+
 /// Refuses new data in the buckets `.` and `..`. HTTP clients resolve such parts of a path, so they reach something else.
 ///
 /// Stored data may have such buckets, so their keys can be read and deleted.

@@ -18,7 +18,7 @@ use crate::{
     headers,
     lookup::Lookup as _,
     parameters,
-    problem::{INVALID_HEADER, LENGTH_REQUIRED, Problem},
+    problem::{LENGTH_REQUIRED, Problem, invalid_header},
 };
 
 /// Checks the headers of a request that may write. Batches check the others themselves: their operations have conditions, and their body is no
@@ -55,12 +55,8 @@ pub(crate) fn check(head: &Parts, resource: Resource) -> Result<(), Problem> {
 
 /// `curl -C - -T FILE` sends such a part (RFC 9110 §14.5).
 fn refuse_part(head: &Parts) -> Result<(), Problem> {
-    if head.headers.has(header::CONTENT_RANGE) {
-        let detail = "content-range: a part of a value cannot be written, and nothing was; send the whole value";
-        Err(INVALID_HEADER.because(detail).fact("header", "content-range"))
-    } else {
-        Ok(())
-    }
+    let why = "a part of a value cannot be written, and nothing was; send the whole value";
+    (!head.headers.has(header::CONTENT_RANGE)).ok_or_else(|| invalid_header(header::CONTENT_RANGE, why))
 }
 
 /// In HTTP/1.0, a body may end with the connection. The server then takes it for an empty one. Operations on keys call this only if they need a
@@ -76,13 +72,7 @@ pub(crate) fn require_length(head: &Parts) -> Result<(), Problem> {
 
 pub(crate) fn refuse_conditions(head: &Parts) -> Result<(), Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
-    match conditions.iter().find(|name| head.headers.contains_key(*name)) {
-        Some(name) => {
-            let detail = format!(
-                "{name}: only PUT, DELETE, op=touch and op=replace of a key, and PUT of an account, support conditions; nothing was done"
-            );
-            Err(INVALID_HEADER.because(detail).fact("header", name.as_str()))
-        }
-        None => Ok(()),
-    }
+    let why = "only PUT, DELETE, op=touch and op=replace of a key, and PUT of an account, support conditions; nothing was done";
+    let given = conditions.iter().find(|name| head.headers.contains_key(*name));
+    given.map_or(Ok(()), |name| Err(invalid_header(name, why)))
 }

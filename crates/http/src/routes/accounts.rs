@@ -12,14 +12,14 @@ use annulus_coordinator::{
 use annulus_gateway::WriteCondition;
 use annulus_ring::{Bucket, MAX_KEY_BYTES};
 use annulus_security::Token;
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, header, request::Parts};
 
-use super::{buckets::accept_json, consumers, unexpected};
+use super::{consumers, unexpected};
 use crate::{
     body::RequestBody,
     conditions, expiry,
     parameters::{self, invalid},
-    problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_HEADER, INVALID_JSON, Problem},
+    problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_JSON, Problem, invalid_header},
     response::{self, Body, Response},
     state::Connection,
 };
@@ -50,12 +50,13 @@ pub(crate) async fn one(
     let token = Token::random();
     let request = match verb {
         Verb::Put => {
-            accept_json(&head.headers)?;
             let WriteCondition::Node(condition) = conditions::of_write(&head.headers)? else {
-                let detail = "if-unmodified-since: an account has no date; use If-Match";
-                return Err(INVALID_HEADER.because(detail).fact("header", "if-unmodified-since"));
+                return Err(invalid_header(
+                    "if-unmodified-since",
+                    "an account has no date; use If-Match",
+                ));
             };
-            let (settings, restored) = parse(&name, &body.document(connection).await?)?;
+            let (settings, restored) = parse(&name, &body.document(connection, &head).await?)?;
             AccessRequest::Put {
                 settings,
                 name,
@@ -102,11 +103,8 @@ fn show(view: &AccountView, token: Option<&Token>) -> Response {
         token: token.map(|token| token.reveal().to_owned()),
         unreached: Vec::new(),
     };
-    let mut response = response::json(StatusCode::OK, &change);
-    response.headers_mut().extend([
-        (header::ETAG, response::etag(view.etag)),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-    ]);
+    let mut response = response::no_store(response::json(StatusCode::OK, &change));
+    response.headers_mut().insert(header::ETAG, response::etag(view.etag));
     response
 }
 

@@ -70,20 +70,16 @@ pub(crate) async fn handle(
 
 /// `GET /v1/ring`.
 async fn ring(connection: &Rc<Connection>, head: Parts) -> Handled {
-    let request = match parameters::parse(head.uri.query(), ["bucket"])? {
-        [None] => Request::Ring,
-        [Some(name)] => {
-            let bucket = Bucket::parse(&parameters::text("bucket", &name)?);
-            Request::RingOf(bucket.map_err(|error| parameters::invalid("bucket", &error.to_string()))?)
-        }
-    };
+    let [bucket] = parameters::parse(head.uri.query(), ["bucket"])?;
+    let parse = |name: &str| Bucket::parse(name).map_err(|error| parameters::invalid("bucket", &error.to_string()));
+    let request = parameters::given("bucket", &bucket, parse)?.map_or(Request::Ring, Request::RingOf);
     respond(StatusCode::OK, connection.ask(request).await?)
 }
 
 /// `POST /v1/cluster/init`.
 async fn init(connection: &Rc<Connection>, head: Parts) -> Handled {
     let [nodes] = parameters::parse(head.uri.query(), ["nodes"])?;
-    let nodes = nodes.and_then(|nodes| parameters::text("nodes", &nodes).ok()?.parse().ok());
+    let nodes = nodes.and_then(|nodes| str::from_utf8(&nodes).ok()?.parse().ok());
     let nodes = nodes.filter(|nodes| (1..=256).contains(nodes));
     let nodes = nodes.ok_or_else(|| parameters::invalid("nodes", "it must be the number of nodes, from 1 to 256"))?;
     respond(StatusCode::OK, connection.ask(Request::Init(nodes)).await?)
@@ -91,10 +87,8 @@ async fn init(connection: &Rc<Connection>, head: Parts) -> Handled {
 
 /// `GET /v1/history`.
 async fn history(connection: &Rc<Connection>, head: Parts) -> Handled {
-    let node = match parameters::parse(head.uri.query(), ["node"])? {
-        [None] => None,
-        [Some(name)] => Some(String::from(parameters::text("node", &name)?)),
-    };
+    let [node] = parameters::parse(head.uri.query(), ["node"])?;
+    let node = parameters::text("node", &node)?.map(str::to_owned);
     respond(StatusCode::OK, connection.ask(Request::History(node)).await?)
 }
 

@@ -7,7 +7,7 @@ use annulus_coordinator::{
     Access, Answer, BACKUP_CONSUMER_PREFIX, BACKUP_MEDIA_TYPE, BackupRequest, BucketsView, ConsumerName, Request,
 };
 use annulus_ring::Bucket;
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, request::Parts};
 
 use super::{accounts, buckets, unexpected};
 use crate::{
@@ -50,11 +50,7 @@ async fn survey(connection: &Rc<Connection>, head: Parts) -> Handled {
         access_tag,
         access: (!is_known).then(|| access(&survey.access)),
     };
-    let mut response = response::json(StatusCode::OK, &document);
-    response
-        .headers_mut()
-        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    Ok(response::no_store(response::json(StatusCode::OK, &document)))
 }
 
 fn access(access: &Access) -> api::BackupAccess {
@@ -96,20 +92,18 @@ async fn keep_log(connection: &Rc<Connection>, head: Parts, body: RequestBody) -
 pub(crate) async fn page(connection: &Rc<Connection>, bucket: Bucket, head: Parts) -> Handled {
     let [since] = parameters::parse(head.uri.query(), ["since"])?;
     let since = since.map(|token| String::from_utf8_lossy(&token).into_owned());
-    let server = &connection.server;
     let memory = connection.gate().page()?;
     let Answer::BackedUp(answer) = connection.ask(request(BackupRequest::Page(bucket, since))).await? else {
         return Err(unexpected());
     };
-    server
-        .metrics
-        .feed_events(answer.page.as_ref().map_or(0, |page| page.keys.len()));
-    let mut response = response::new(StatusCode::OK, Body::full(memory.hold(answer.encode().into())));
-    response.headers_mut().extend([
-        (header::CONTENT_TYPE, HeaderValue::from_static(BACKUP_MEDIA_TYPE)),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-    ]);
-    Ok(response)
+    let keys = answer.page.as_ref().map_or(0, |page| page.keys.len());
+    connection.server.metrics.feed_events(keys);
+    let body = Body::full(memory.hold(answer.encode().into()));
+    Ok(response::no_store(response::typed(
+        StatusCode::OK,
+        BACKUP_MEDIA_TYPE,
+        body,
+    )))
 }
 
 fn request(request: BackupRequest) -> Request {

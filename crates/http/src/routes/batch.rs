@@ -20,7 +20,7 @@ use annulus_coordinator::{Answer, Failure, KeyRequest, LARGE_ANSWER_BYTES, LineR
 use annulus_gateway::{Entered, Session};
 use annulus_ring::{Bucket, Key};
 use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, request::Parts};
 use http_body::Frame;
 use serde::Serialize;
 
@@ -51,8 +51,8 @@ pub(crate) async fn run(connection: &Rc<Connection>, head: Parts, body: RequestB
     buckets::accept_json(&head.headers)?;
     headers::refuse_encoding(&head.headers)?;
     if parameters::flag("atomic", atomic)? == Some(true) {
-        let timeout = timeout.map(|value| parameters::timeout(&parameters::text("timeout", &value)?));
-        return atomic::run(connection, head, body, timeout.transpose()?).await;
+        let timeout = parameters::given("timeout", &timeout, parameters::timeout)?;
+        return atomic::run(connection, head, body, timeout).await;
     }
     if timeout.is_some() {
         return Err(invalid(
@@ -87,11 +87,7 @@ pub(crate) async fn run(connection: &Rc<Connection>, head: Parts, body: RequestB
 }
 
 fn respond(results: Body) -> Response {
-    let mut response = response::new(StatusCode::OK, results);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
-    response
+    response::typed(StatusCode::OK, "application/x-ndjson", results)
 }
 
 /// A batch in progress. It is also the response's body, which consists of the results.
@@ -242,7 +238,13 @@ async fn work(
         request.idempotency = Box::pin(turn.begin(connection, &request.bucket)).await?;
     }
     if let Some(late) = late {
-        return Box::pin(refuse_unless_done(connection, request, late)).await;
+        // It is refused, unless it is the retry of a line that was done.
+        let transacted = Box::pin(strong::first_answer(connection, request, late)).await?;
+        let count = match &transacted.results[..] {
+            [LineResult::Counted(count)] => Some(*count),
+            _ => None,
+        };
+        return Ok(written(transacted.revision, count).to_bytes());
     }
     let address = (request.bucket.clone(), request.key.clone());
     let is_read = matches!(request.operation, Operation::Get);
@@ -252,16 +254,6 @@ async fn work(
     } else {
         Ok(result)
     }
-}
-
-/// Refuses a line whose time of expiry has passed, unless it is the retry of a line that was done.
-async fn refuse_unless_done(connection: &Rc<Connection>, request: KeyRequest, late: Failure) -> Result<Bytes, Problem> {
-    let transacted = strong::first_answer(connection, request, late).await?;
-    let count = match &transacted.results[..] {
-        [LineResult::Counted(count)] => Some(*count),
-        _ => None,
-    };
-    Ok(written(transacted.revision, count).to_bytes())
 }
 
 /// One result. Members that do not apply are left out.

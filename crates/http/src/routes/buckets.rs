@@ -39,8 +39,7 @@ pub(crate) async fn one(
         _ if declares => {
             let [confirm] = parameters::parse(head.uri.query(), ["confirm"])?;
             let keeps_copies = parameters::flag("confirm", confirm)? != Some(true);
-            accept_json(&head.headers)?;
-            let members = members(&body.document(connection).await?)?;
+            let members = members(&body.document(connection, &head).await?)?;
             check_merge_patch(&head.headers, &members)?;
             let patch = parse_patch(&bucket, &members)?;
             let patch = BucketPatch {
@@ -89,11 +88,8 @@ pub(crate) fn accept_json(headers: &HeaderMap) -> Result<(), Problem> {
             .split(['+', '-'])
             .any(|part| part == "ndjson" || json.contains(&part))
     });
-    if is_json || generic.contains(&essence.as_str()) {
-        Ok(())
-    } else {
-        Err(not_json(text))
-    }
+    let refusal = || UNSUPPORTED_CONTENT_TYPE.because(format!("the body must be JSON, but its Content-Type is {text}"));
+    (is_json || generic.contains(&essence.as_str())).ok_or_else(refusal)
 }
 
 /// A content type without its parameters, in lower case.
@@ -113,10 +109,6 @@ fn check_merge_patch(headers: &HeaderMap, members: &Map<String, Value>) -> Resul
         ));
     }
     Ok(())
-}
-
-fn not_json(text: &str) -> Problem {
-    UNSUPPORTED_CONTENT_TYPE.because(format!("the body must be JSON, but its Content-Type is {text}"))
 }
 
 /// `"regions":{}` gives up regions.
@@ -155,9 +147,13 @@ fn parse_patch(bucket: &Bucket, members: &Map<String, Value>) -> Result<BucketPa
     })
 }
 
+pub(super) fn object(body: &[u8]) -> Result<Map<String, Value>, Problem> {
+    serde_json::from_slice(body)
+        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))
+}
+
 fn members(body: &[u8]) -> Result<Map<String, Value>, Problem> {
-    let mut members: Map<String, Value> = serde_json::from_slice(body)
-        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
+    let mut members = object(body)?;
     // The answer about a strong bucket has come back. It shows settings that such a bucket refuses.
     if members.contains_key("survives") && members.get("consistency").is_some_and(|kind| kind == "strong") {
         members.retain(|name, value| !is_shown_for_strong(name, value));

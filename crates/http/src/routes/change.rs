@@ -1,6 +1,5 @@
 //! `POST /v1/kv/{bucket}/{key}?op=`: one operation on a counter, a set or a map.
 
-use std::borrow::Cow;
 use std::num::NonZeroI64;
 use std::rc::Rc;
 
@@ -15,7 +14,7 @@ use super::{kv, replace, strong, touch};
 use crate::{
     body::RequestBody,
     headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     parameters::{self, invalid},
     problem::{Handled, Problem},
     state::Connection,
@@ -33,9 +32,9 @@ pub(crate) enum Op {
 }
 
 /// An operation as the client sent it, not yet checked.
-pub(crate) struct Asked<'a> {
+pub(crate) struct Asked {
     pub(crate) op: Op,
-    pub(crate) by: Option<Cow<'a, str>>,
+    pub(crate) by: Option<String>,
     pub(crate) to: Option<String>,
     pub(crate) provenance: Provenance,
     pub(crate) field: Option<String>,
@@ -72,7 +71,7 @@ impl Op {
     }
 }
 
-impl Asked<'_> {
+impl Asked {
     /// Checks the operation. It must have everything that it needs, and nothing that belongs to another one.
     pub(crate) fn into_change(self) -> Result<Change, Problem> {
         if self.by.is_some() && self.op != Op::Increment {
@@ -162,13 +161,9 @@ pub(crate) async fn post(
                    expiry of a value)";
         invalid("op", ops)
     })?;
-    let text = |name, value: Option<Cow<'_, [u8]>>| {
-        value
-            .map(|value| parameters::text(name, &value).map(Cow::into_owned))
-            .transpose()
-    };
-    let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
-    let (to, provenance) = (text("to", to)?, parameters::provenance(&lineage)?);
+    let text = |name, value| parameters::given(name, value, |text| Ok(text.to_owned()));
+    let (by, field) = (text("by", &by)?, text("field", &field)?);
+    let (to, provenance) = (text("to", &to)?, parameters::provenance(&lineage)?);
     let (options, refusal) = match expiry {
         Some(expiry) => (expiry.add_to(options), expiry.refusal(op.past()?)),
         None => (options, None),
@@ -187,10 +182,7 @@ pub(crate) async fn post(
         _ => MAX_ELEMENT_BYTES.min(connection.max_value_bytes()),
     };
     let (value, _held) = body.read(limit, connection.gate()).await?;
-    let idempotency = match keyed {
-        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &value).await?,
-        None => None,
-    };
+    let idempotency = complete(keyed, connection, (&bucket, key.as_bytes()), &value).await?;
     let asked = Asked {
         op,
         by,

@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use annulus_api::{self as api, routes::Verb};
 use annulus_coordinator::{ConsumerName, ConsumerSpec, ConsumerView, Request};
-use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{StatusCode, request::Parts};
 
-use super::{admin::respond, buckets::accept_json, feed};
+use super::{admin::respond, feed};
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
-    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
+    problem::{Handled, INVALID_JSON, Problem},
     response,
     state::Connection,
+    target::bucket_named,
 };
 
 /// `PUT`, `GET` and `DELETE /v1/consumers/{name}`.
@@ -28,8 +28,7 @@ pub(crate) async fn one(
     parameters::none(head.uri.query())?;
     let request = match verb {
         Verb::Put => {
-            accept_json(&head.headers)?;
-            let spec = parse(&name, &body.document(connection).await?)?;
+            let spec = parse(&name, &body.document(connection, &head).await?)?;
             Request::PutConsumer(name, spec)
         }
         Verb::Delete => Request::DeleteConsumer(name),
@@ -44,10 +43,8 @@ fn parse(name: &ConsumerName, body: &[u8]) -> Result<ConsumerSpec, Problem> {
     if given.consumer.is_some_and(|given| given != name.as_str()) {
         return Err(invalid("consumer", "it must be the consumer in the path"));
     }
-    let bucket = Bucket::parse(&given.bucket)
-        .map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", given.bucket))?;
     Ok(ConsumerSpec {
-        bucket,
+        bucket: bucket_named(&given.bucket)?,
         prefix: given.prefix.map(prefix).transpose()?,
         part: given.part.map(|part| feed::parse_part(&part)).transpose()?,
         token: given.token,

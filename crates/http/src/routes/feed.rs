@@ -11,7 +11,7 @@ use annulus_coordinator::{ChangesPage, ChangesRequest, Failure, Request, Since};
 use annulus_gateway::{Entered, Held, LONGEST_WAIT, Transport as _, expect_page};
 use annulus_ring::Bucket;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, StatusCode, header, request::Parts};
+use http::{HeaderName, HeaderValue, StatusCode, request::Parts};
 use tokio::time::Instant;
 
 pub(super) use self::asked::parse_part;
@@ -25,7 +25,7 @@ use crate::{
     headers,
     problem::{Handled, INVALID_HEADER, Problem},
     response::{self, Body, Response},
-    state::{Connection, Server},
+    state::Connection,
 };
 
 /// `GET /v1/changes/{bucket}`.
@@ -42,7 +42,6 @@ pub(crate) async fn read(connection: &Rc<Connection>, bucket: Bucket, head: Part
     let format = Format::of(&head.headers);
     let start = format.start(&head.headers);
     drop(head);
-    let server = &connection.server;
     let is_named = consumer.is_some();
     if let Some(name) = consumer {
         consumer::resolve(connection, name, &mut request).await?;
@@ -69,10 +68,10 @@ pub(crate) async fn read(connection: &Rc<Connection>, bucket: Bucket, head: Part
         }
         (Mode::Poll(timeout), _) => {
             if page.events.is_empty() {
-                memory = server.gateway.gate.later_page();
+                memory = connection.gate().later_page();
             }
             page = first_change(connection, &mut request, page, timeout).await?;
-            whole(server, &request, &page, (format, start), memory)
+            whole(connection, &request, &page, (format, start), memory)
         }
         _ => {
             // Without an event, a client takes the page for the last one.
@@ -80,7 +79,7 @@ pub(crate) async fn read(connection: &Rc<Connection>, bucket: Bucket, head: Part
                 request.since = Since::Token(page.token.clone());
                 page = expect_page(connection.ask(Request::Changes(request.clone())).await)?;
             }
-            whole(server, &request, &page, (format, start), memory)
+            whole(connection, &request, &page, (format, start), memory)
         }
     };
     let mut response = respond(body, format);
@@ -107,16 +106,10 @@ pub(crate) fn respond_to(start: Option<Bytes>, problem: Problem) -> Response {
 }
 
 fn respond(body: Body, format: Format) -> Response {
-    let mut response = response::new(StatusCode::OK, body);
-    response.headers_mut().extend([
-        (header::CONTENT_TYPE, format.content_type()),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        // Otherwise nginx holds events back until it has several kilobytes of them.
-        (
-            HeaderName::from_static("x-accel-buffering"),
-            HeaderValue::from_static("no"),
-        ),
-    ]);
+    let mut response = response::no_store(response::typed(StatusCode::OK, format.content_type(), body));
+    // Otherwise nginx holds events back until it has several kilobytes of them.
+    let buffering = HeaderName::from_static("x-accel-buffering");
+    response.headers_mut().insert(buffering, HeaderValue::from_static("no"));
     response
 }
 
@@ -151,14 +144,14 @@ async fn first_change(
 
 /// A body with one page.
 fn whole(
-    server: &Server,
+    connection: &Connection,
     request: &ChangesRequest,
     page: &ChangesPage,
     (format, start): (Format, Bytes),
     memory: Held,
 ) -> Body {
-    server.metrics.feed_events(page.events.len());
-    let events = format.events(page, &request.values, server.gateway.gate.later_page());
+    connection.server.metrics.feed_events(page.events.len());
+    let events = format.events(page, &request.values, connection.gate().later_page());
     let parts: [Bytes; 3] = [start, events, format.token_of(page)];
     Body::full(memory.hold(parts.concat().into()))
 }

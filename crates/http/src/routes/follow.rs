@@ -9,7 +9,7 @@ use annulus_coordinator::{
 use annulus_gateway::{Entered, Transport as _};
 use annulus_ring::Bucket;
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, request::Parts};
 
 use super::unexpected;
 use crate::{
@@ -71,9 +71,5 @@ fn unknown_request(error: DecodeError) -> Problem {
 }
 
 fn respond(body: Bytes) -> Response {
-    let mut response = response::new(StatusCode::OK, Body::full(body));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static(FOLLOW_MEDIA_TYPE));
-    response
+    response::typed(StatusCode::OK, FOLLOW_MEDIA_TYPE, Body::full(body))
 }

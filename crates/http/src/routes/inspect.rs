@@ -1,13 +1,12 @@
 //! Looks inside: the copies of a key, what has happened lately, and the flight recorder.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc};
 
 use annulus_api as api;
 use annulus_coordinator::{Answer, EventsView, HistoryView, OwnerCopy, Request, VersionView};
+use annulus_gateway::guarded;
 use annulus_ring::{Bucket, Key};
-use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header, request::Parts};
-use tokio::sync::OwnedSemaphorePermit;
+use http::{StatusCode, request::Parts};
 
 use super::{buckets::shown_conflicts, unexpected};
 use crate::{
@@ -96,39 +95,15 @@ pub(super) fn events(view: EventsView) -> api::ClusterEvents {
 /// `GET /v1/recording`.
 pub(crate) async fn recording(connection: &Rc<Connection>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
-    let busy = |_| {
-        OVERLOADED
-            .because("other recordings are being sent; try again")
-            .retry_after(Duration::from_secs(1))
-    };
+    let busy = |_| OVERLOADED.because("other recordings are being sent; try again");
     let permit = Arc::clone(&connection.server.telemetry.recordings)
         .try_acquire_owned()
         .map_err(busy)?;
     let Answer::Recording(recording) = connection.ask(Request::Recording).await? else {
         return Err(unexpected());
     };
-    // This takes a tenth of a second, and the node may run on this thread.
-    let lines = tokio::task::spawn_blocking(move || {
-        Bytes::from_owner(Lines {
-            lines: recording::json_lines(&recording),
-            _permit: permit,
-        })
-    })
-    .await;
-    let mut response = response::new(StatusCode::OK, Body::full(lines.map_err(|_| unexpected())?));
-    let content_type = HeaderValue::from_static("application/x-ndjson");
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    Ok(response)
-}
-
-/// A recording, which counts as being sent until its memory is freed.
-struct Lines {
-    lines: Vec<u8>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Lines {
-    fn as_ref(&self) -> &[u8] {
-        &self.lines
-    }
+    // This takes a tenth of a second, and the node may run on this thread. A recording counts as being sent until its memory is freed.
+    let lines = tokio::task::spawn_blocking(move || guarded(recording::json_lines(&recording).into(), permit));
+    let lines = Body::full(lines.await.map_err(|_| unexpected())?);
+    Ok(response::typed(StatusCode::OK, "application/x-ndjson", lines))
 }

@@ -4,16 +4,16 @@ use std::rc::Rc;
 
 use annulus_causality::{Version, revision_of};
 use annulus_coordinator::{Answer, Condition, Failure, Found, KeyRequest, NewValue, Operation, Options, Written};
-use annulus_gateway::{Entered, Past, Session, Watcher, WriteCondition};
+use annulus_gateway::{Entered, Past, Session, Watcher, WriteCondition, key_request};
 use annulus_ring::{Bucket, Key};
 use http::{HeaderValue, StatusCode, header, request::Parts};
 
 use super::{strong, unexpected};
 use crate::{
     body::RequestBody,
-    conditions::{self, ReadConditions, Selected, Verdict},
+    conditions::{self, ReadConditions, Verdict},
     headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     lookup::Lookup as _,
     parameters::{self, ReadParameters, Wanted, invalid},
     problem::{self, Handled, INVALID_CONTEXT, NO_SUCH_KEY, NOT_IN_RANGE, Problem, json_bytes},
@@ -98,14 +98,7 @@ struct Read {
 impl Read {
     /// Reads the key once.
     async fn answer(self, connection: &Rc<Connection>, bucket: Bucket, key: Key) -> Handled {
-        let mut request = KeyRequest {
-            bucket: bucket.clone(),
-            key: key.clone(),
-            operation: Operation::Get,
-            options: self.options,
-            seen: None,
-            idempotency: None,
-        };
+        let mut request = key_request((&bucket, &key), Operation::Get, self.options);
         let turns = &connection.gate().read_turns;
         let turn = if turns.are_needed() {
             Some(Box::pin(turns.wait(&mut request.options.timeout)).await?)
@@ -201,8 +194,7 @@ fn respond(
     // A single value has one form only.
     let has_forms = found.versions.len() > 1 && wanted == Wanted::All;
     let form = if has_forms { form } else { Form::Json };
-    let selected = Selected::new(found.etag, form, &found.versions);
-    let mut response = match (&found.versions[..], conditions.judge(selected)) {
+    let mut response = match (&found.versions[..], conditions.judge(found.etag, form, &found.versions)) {
         // Conditions do not count if the request fails without them (RFC 9110 §13.2.1).
         ([], _) => no_such_key(address.0, address.1).into_response(),
         (_, Verdict::Failed) => conditions.explain(found.etag).into_response(),
@@ -338,32 +330,40 @@ pub(crate) fn no_such_key(bucket: &Bucket, key: &Key) -> Problem {
         .fact("key", json_bytes(key.as_bytes()))
 }
 
-/// `PUT /v1/kv/{bucket}/{key}`.
-pub(crate) async fn put(
+/// `PUT /v1/kv/{bucket}/{key}`, which has a `body`, and `DELETE`.
+pub(crate) async fn put_or_delete(
     connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: &mut Parts,
-    body: RequestBody,
+    body: Option<RequestBody>,
 ) -> Handled {
-    let (options, expiry) = parameters::put_options(head.uri.query())?;
+    let (options, expiry) = match body {
+        Some(_) => parameters::put_options(head.uri.query())?,
+        None => (parameters::options(head.uri.query())?, None),
+    };
     let condition = conditions::of_write(&head.headers)?;
     let token = headers::context(&head.headers)?;
     let session = headers::session(&head.headers)?;
-    let content_type = headers::content_type(&head.headers)?;
-    let meta = headers::meta(&head.headers)?;
-    let keyed = Keyed::of(head);
-    response::recycle(head);
-    let (value, _held) = body.read(connection.max_value_bytes(), connection.gate()).await?;
-    let idempotency = match keyed {
-        Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), &value)).await?,
+    let mut value = match body {
+        Some(_) => Some(NewValue {
+            value: Default::default(),
+            content_type: headers::content_type(&head.headers)?,
+            meta: headers::meta(&head.headers)?,
+        }),
         None => None,
     };
-    let value = Some(NewValue {
-        value,
-        content_type,
-        meta,
-    });
+    let keyed = Keyed::of(head);
+    response::recycle(head);
+    let _held;
+    if let (Some(body), Some(new)) = (body, &mut value) {
+        (new.value, _held) = body.read(connection.max_value_bytes(), connection.gate()).await?;
+    }
+    let sent = value.as_ref().map_or(&[][..], |new| &new.value);
+    let idempotency = match keyed {
+        keyed @ Some(_) => Box::pin(complete(keyed, connection, (&bucket, key.as_bytes()), sent)).await?,
+        None => None,
+    };
     let (condition, refusal) = resolve_condition(connection, condition, (&bucket, &key), options).await?;
     let refusal = refusal.or_else(|| {
         expiry?
@@ -379,34 +379,6 @@ pub(crate) async fn put(
             condition,
         },
         options: expiry.map_or(options, |expiry| expiry.add_to(options)),
-        seen: None,
-        idempotency,
-    };
-    write(connection, request, session, refusal).await
-}
-
-/// `DELETE /v1/kv/{bucket}/{key}`.
-pub(crate) async fn delete(connection: &Rc<Connection>, bucket: Bucket, key: Key, head: &mut Parts) -> Handled {
-    let options = parameters::options(head.uri.query())?;
-    let condition = conditions::of_write(&head.headers)?;
-    let token = headers::context(&head.headers)?;
-    let session = headers::session(&head.headers)?;
-    let keyed = Keyed::of(head);
-    response::recycle(head);
-    let idempotency = match keyed {
-        Some(keyed) => Box::pin(keyed.complete(connection, (&bucket, key.as_bytes()), b"")).await?,
-        None => None,
-    };
-    let (condition, refusal) = resolve_condition(connection, condition, (&bucket, &key), options).await?;
-    let request = KeyRequest {
-        bucket,
-        key,
-        operation: Operation::Write {
-            value: None,
-            token,
-            condition,
-        },
-        options,
         seen: None,
         idempotency,
     };
@@ -439,10 +411,11 @@ pub(super) async fn write(
     session: Session,
     refusal: Option<Box<Failure>>,
 ) -> Handled {
-    if let Some(refusal) = refusal {
-        return Box::pin(strong::refuse_unless_done(connection, request, session, *refusal)).await;
-    }
     let (bucket, key) = (request.bucket.clone(), request.key.clone());
+    if let Some(refusal) = refusal {
+        let transacted = Box::pin(strong::first_answer(connection, request, *refusal)).await;
+        return strong::respond(transacted, (&bucket, &key), session);
+    }
     written(ask(connection, session, request).await, (&bucket, &key))
 }
 

@@ -12,14 +12,14 @@ use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
 use serde_json::{Map, Value};
 
-use super::{admin::respond, buckets::accept_json};
+use super::admin::respond;
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
-    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
+    problem::{Handled, INVALID_JSON, Problem},
     response::{self, Body, seconds},
     state::Connection,
-    target::refuse_dots,
+    target::{bucket_named, refuse_dots},
 };
 
 /// The members of a link that only a GET has. A PUT ignores them.
@@ -56,8 +56,7 @@ pub(crate) async fn one(
     }
     let request = match verb {
         Verb::Put => {
-            accept_json(&head.headers)?;
-            let spec = parse(&name, &body.document(connection).await?)?;
+            let spec = parse(&name, &body.document(connection, &head).await?)?;
             LinkRequest::Put(name, spec)
         }
         Verb::Post => {
@@ -220,7 +219,7 @@ fn covers(given: &api::LinkSettings) -> Result<Covers, Problem> {
 }
 
 fn bucket(name: &str) -> Result<Bucket, Problem> {
-    let bucket = Bucket::parse(name).map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", name))?;
+    let bucket = bucket_named(name)?;
     refuse_dots(&bucket).map(|()| bucket)
 }
 

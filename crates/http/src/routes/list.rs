@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulus_coordinator::{Answer, ListRequest, MAX_PAGE, Options, Page, Request};
+use annulus_coordinator::{Answer, ListRequest, MAX_PAGE, Page, Request};
 use annulus_ring::Bucket;
 use bytes::Bytes;
 use http::{StatusCode, request::Parts};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::unexpected;
 use crate::{
     headers, listing,
-    parameters::{self, invalid, text},
+    parameters::{self, Given, invalid, text},
     problem::{Handled, Problem, json_bytes},
     response,
     state::Connection,
@@ -34,18 +34,8 @@ pub(crate) async fn page(connection: &Rc<Connection>, bucket: Bucket, head: Part
 fn parse(bucket: Bucket, query: Option<&str>) -> Result<ListRequest, Problem> {
     let names = ["prefix", "start", "limit", "r", "sloppy", "timeout"];
     let [prefix, start, limit, r, sloppy, timeout] = parameters::parse(query, names)?;
-    let limit = match limit {
-        Some(value) => limit_of(&text("limit", &value)?, MAX_PAGE)?,
-        None => MAX_PAGE,
-    };
-    let options = Options {
-        r: r.map(|value| parameters::level("r", &text("r", &value)?)).transpose()?,
-        mode: parameters::mode(sloppy)?,
-        timeout: timeout
-            .map(|value| parameters::timeout(&text("timeout", &value)?))
-            .transpose()?,
-        ..Options::default()
-    };
+    let limit = limit_of(&limit, MAX_PAGE)?;
+    let options = parameters::to_options([r, None, sloppy, None, timeout])?;
     let prefix = prefix.map_or_else(Bytes::new, |prefix| prefix.into_owned().into());
     let start = start.map_or_else(Bytes::new, |start| listing::start(&start));
     Ok(ListRequest {
@@ -57,9 +47,10 @@ fn parse(bucket: Bucket, query: Option<&str>) -> Result<ListRequest, Problem> {
     })
 }
 
-/// Parses `?limit=`, a number from 1 to `most`.
-pub(super) fn limit_of(text: &str, most: usize) -> Result<usize, Problem> {
-    let limit = text.parse().ok().filter(|limit| (1..=most).contains(limit));
+/// Parses `?limit=`, a number from 1 to `most`, which is also the default.
+pub(super) fn limit_of(given: &Given<'_>, most: usize) -> Result<usize, Problem> {
+    let limit = text("limit", given)?.map_or(Some(most), |text| text.parse().ok());
+    let limit = limit.filter(|limit| (1..=most).contains(limit));
     limit.ok_or_else(|| invalid("limit", &format!("it must be a number from 1 to {most}")))
 }
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use annulus_api::{OPENAPI, Status, routes::Resource};
 use annulus_coordinator::Failure;
 use annulus_gateway::Refusal;
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, request::Parts};
 
 use super::{console, unexpected};
 use crate::{
@@ -31,12 +31,7 @@ pub(crate) async fn handle(connection: &Rc<Connection>, target: &Target, head: &
         }
         Resource::Ready => ready(connection).await,
         Resource::Metrics => metrics(connection).await,
-        Resource::OpenApi => {
-            let mut response = response::new(StatusCode::OK, Body::full(OPENAPI));
-            let content_type = HeaderValue::from_static("application/json");
-            response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-            Ok(response)
-        }
+        Resource::OpenApi => Ok(response::typed(StatusCode::OK, "application/json", Body::full(OPENAPI))),
         Resource::Console => console::file(head),
         _ => Err(unexpected()),
     }
@@ -58,8 +53,6 @@ fn status(status: &str, warning: Option<String>) -> Response {
 
 async fn metrics(connection: &Connection) -> Handled {
     let text = connection.metrics().await? + &connection.server.metrics.render();
-    let mut response = response::new(StatusCode::OK, Body::full(text));
-    let content_type = HeaderValue::from_static("text/plain; version=0.0.4");
-    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
-    Ok(response)
+    let content_type = "text/plain; version=0.0.4";
+    Ok(response::typed(StatusCode::OK, content_type, Body::full(text)))
 }

@@ -18,9 +18,9 @@ use super::{change, kv};
 use crate::{
     body::RequestBody,
     conditions, expiry, headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     parameters::{self, invalid},
-    problem::{Handled, INVALID_HEADER, LIMIT_REACHED, Problem, WRONG_OPERATION},
+    problem::{Handled, LIMIT_REACHED, Problem, WRONG_OPERATION, invalid_header},
     state::Connection,
     write_headers,
 };
@@ -51,10 +51,7 @@ pub(super) async fn run(
     let (session, keyed) = (headers::session(&head.headers)?, Keyed::of(&head));
     drop(head);
     let (document, _held) = body.read(MAX_BODY_BYTES, connection.gate()).await?;
-    let idempotency = match keyed {
-        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &document).await?,
-        None => None,
-    };
+    let idempotency = complete(keyed, connection, (&bucket, key.as_bytes()), &document).await?;
     let declared = connection.declared(&bucket).await?;
     let longest = connection.max_value_bytes();
     let contents = match declared.map(|config| config.conflicts) {
@@ -88,9 +85,8 @@ fn expected_etag(headers: &HeaderMap) -> Result<Option<u128>, Problem> {
         WriteCondition::Node(Some(Condition::Absent)) => Ok(None),
         WriteCondition::Node(Some(Condition::Match(etags))) if etags.len() == 1 => Ok(Some(etags[0])),
         _ => {
-            let detail =
-                "if-match: op=replace needs the one ETag that you have read, or If-None-Match: *; nothing was written";
-            Err(INVALID_HEADER.because(detail).fact("header", "if-match"))
+            let why = "op=replace needs the one ETag that you have read, or If-None-Match: *; nothing was written";
+            Err(invalid_header("if-match", why))
         }
     }
 }

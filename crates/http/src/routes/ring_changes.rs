@@ -5,9 +5,9 @@ use std::rc::Rc;
 use annulus_api as api;
 use annulus_coordinator::Request;
 use http::{StatusCode, request::Parts};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::{admin::respond, buckets::accept_json};
+use super::{admin::respond, buckets::object};
 use crate::{
     body::RequestBody,
     parameters,
@@ -45,9 +45,7 @@ pub(crate) async fn begin(connection: &Rc<Connection>, head: Parts, body: Reques
 
 async fn read(connection: &Rc<Connection>, head: &Parts, body: RequestBody) -> Result<api::RingChange, Problem> {
     parameters::none(head.uri.query())?;
-    accept_json(&head.headers)?;
-    let members: Map<String, Value> = serde_json::from_slice(&body.document(connection).await?)
-        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
+    let members = object(&body.document(connection, head).await?)?;
     if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&name.as_str())) {
         let detail = format!(
             "a change has no member {name:?}; the members are {}",

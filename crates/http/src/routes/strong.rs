@@ -45,21 +45,6 @@ pub(super) async fn forget(connection: &Rc<Connection>, bucket: Bucket, key: Key
 }
 
 /// Refuses a write because of the time, or of what the key holds now, unless it is the retry of a write that was done.
-pub(super) async fn refuse_unless_done(
-    connection: &Rc<Connection>,
-    request: KeyRequest,
-    session: Session,
-    refusal: Failure,
-) -> Handled {
-    let (bucket, key) = (request.bucket.clone(), request.key.clone());
-    respond(
-        first_answer(connection, request, refusal).await,
-        (&bucket, &key),
-        session,
-    )
-}
-
-/// What the node remembers of a write, or else `refusal`.
 pub(super) async fn first_answer(
     connection: &Rc<Connection>,
     request: KeyRequest,

@@ -11,9 +11,9 @@ use super::{change, kv, strong};
 use crate::{
     body::RequestBody,
     conditions, headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     parameters::{self, invalid},
-    problem::{Handled, INVALID_HEADER, Problem, UNRESOLVED_SIBLINGS},
+    problem::{Handled, Problem, UNRESOLVED_SIBLINGS, invalid_header},
     response,
     state::Connection,
 };
@@ -28,11 +28,14 @@ pub(super) async fn run(
     let (options, expiry) = parameters::touch_options(head.uri.query())?;
     let condition = conditions::of_write(&head.headers)?;
     if condition == WriteCondition::Node(Some(Condition::Absent)) {
-        return Err(refused("if-none-match", "op=touch needs a value"));
+        return Err(invalid_header(
+            "if-none-match",
+            "op=touch needs a value; nothing was done",
+        ));
     }
     if head.headers.contains_key(response::CONTEXT) {
-        let detail = "op=touch does not support it; to touch only what you have read, send its ETag as If-Match";
-        return Err(refused("annulus-context", detail));
+        let detail = "op=touch does not support it; to touch only what you have read, send its ETag as If-Match; nothing was done";
+        return Err(invalid_header("annulus-context", detail));
     }
     change::refuse_meta(&head.headers)?;
     let session = headers::session(&head.headers)?;
@@ -45,10 +48,7 @@ pub(super) async fn run(
             "touch keeps the stored value; to store another one, use PUT",
         ));
     }
-    let idempotency = match keyed {
-        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), b"").await?,
-        None => None,
-    };
+    let idempotency = complete(keyed, connection, (&bucket, key.as_bytes()), b"").await?;
     let address = (&bucket, &key);
     let touch = Touch {
         address,
@@ -76,12 +76,6 @@ pub(super) async fn run(
         }
         Err(refusal) => Err(refusal.into()),
     }
-}
-
-fn refused(header: &'static str, why: &str) -> Problem {
-    INVALID_HEADER
-        .because(format!("{header}: {why}; nothing was done"))
-        .fact("header", header)
 }
 
 fn no_single_value(found: &Found, (bucket, key): (&Bucket, &Key)) -> Problem {

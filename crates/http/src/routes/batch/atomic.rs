@@ -12,7 +12,7 @@ use super::{ResultLine, Revised, operation, respond};
 use crate::{
     body::RequestBody,
     conditions, headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     limits::MAX_ATOMIC_BYTES,
     parameters::invalid,
     problem::{Handled, INVALID_CONTEXT, INVALID_PARAMETER, Problem, json_bytes},
@@ -39,10 +39,8 @@ pub(super) async fn run(
     let (body, _held) = body.read(MAX_ATOMIC_BYTES, connection.gate()).await?;
     let (mut transaction, mut refusal) = parse(&body, connection.max_value_bytes())?;
     transaction.timeout = timeout;
-    if let Some(keyed) = keyed {
-        let idempotency = keyed.complete(connection, (&transaction.bucket, b""), &body).await?;
-        transaction.idempotency = idempotency.as_deref().copied();
-    }
+    let idempotency = complete(keyed, connection, (&transaction.bucket, b""), &body).await?;
+    transaction.idempotency = idempotency.as_deref().copied();
     drop(body);
     if let Some(refusal) = refusal.take_if(|_| transaction.idempotency.is_none()) {
         return Err(refusal);

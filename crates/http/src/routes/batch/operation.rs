@@ -20,12 +20,9 @@ use crate::{
     conditions::{self, Tags},
     expiry, headers,
     parameters::{self, invalid},
-    problem::{
-        INVALID_BUCKET, INVALID_JSON, INVALID_KEY, INVALID_PARAMETER, Problem, UNSUPPORTED_CONTENT_TYPE,
-        VALUE_TOO_LARGE,
-    },
+    problem::{INVALID_JSON, INVALID_KEY, INVALID_PARAMETER, Problem, UNSUPPORTED_CONTENT_TYPE, VALUE_TOO_LARGE},
     routes::{buckets, change},
-    target::refuse_dots,
+    target::{bucket_named, refuse_dots},
 };
 
 /// Accepts base64 with and without padding, because encoders differ.
@@ -153,11 +150,7 @@ pub(super) fn parse_atomic(
 }
 
 fn request(line: Line<'_>, max_value_bytes: usize) -> Result<KeyRequest, Problem> {
-    let bucket = Bucket::parse(&line.bucket).map_err(|error| {
-        INVALID_BUCKET
-            .because(error.to_string())
-            .fact("bucket", line.bucket.as_str())
-    })?;
+    let bucket = bucket_named(&line.bucket)?;
     if !matches!(line.op, Op::Get | Op::Delete) {
         refuse_dots(&bucket)?;
     }
@@ -227,9 +220,7 @@ impl Line<'_> {
                 .map(|sloppy| if sloppy { Mode::Sloppy } else { Mode::Strict }),
             durability: self.durability.as_deref().map(parameters::durability).transpose()?,
             timeout: self.timeout.as_deref().map(parameters::timeout).transpose()?,
-            ttl: None,
-            expires: None,
-            is_stale: false,
+            ..Options::default()
         };
         Ok(self.expiry()?.map_or(options, |expiry| expiry.add_to(options)))
     }
@@ -293,7 +284,7 @@ impl Line<'_> {
         let asked = change::Asked {
             provenance: Provenance::Chosen,
             op,
-            by: by.map(|by| by.to_string().into()),
+            by: by.map(|by| by.to_string()),
             to: None,
             field,
             value,
@@ -314,9 +305,7 @@ impl Line<'_> {
             ("expires", self.expires.is_some()),
         ];
         match present.into_iter().find(|(_, present)| *present) {
-            Some((name, _)) => Err(INVALID_PARAMETER
-                .because(format!("{name}: a {op} has no value"))
-                .fact("parameter", name)),
+            Some((name, _)) => Err(invalid(name, &format!("a {op} has no value"))),
             None => Ok(()),
         }
     }

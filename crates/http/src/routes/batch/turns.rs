@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::{
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     limits::MAX_KEYED_TAGS,
     problem::{EARLIER_LINE_FAILED, LIMIT_REACHED, Problem},
     state::Connection,
@@ -100,7 +100,7 @@ impl Turn {
             return Err(refusal.outcome(Outcome::None));
         }
         let line = std::mem::take(&mut self.line);
-        self.keyed.clone().complete(connection, (bucket, b""), &line).await
+        complete(Some(Box::new(self.keyed.clone())), connection, (bucket, b""), &line).await
     }
 
     /// Lets the next line of the tag begin, if a strong bucket remembers this result.

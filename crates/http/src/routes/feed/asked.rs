@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, request::Parts};
 
 use crate::{
     headers,
-    parameters::{self, LONGEST_POLL, duration, invalid, text},
+    parameters::{self, LONGEST_POLL, duration, given, invalid},
     problem::{INVALID_HEADER, Problem},
     routes::list,
     target::consumer_name,
@@ -57,19 +57,9 @@ impl Asked {
         ];
         let [since, mode, limit, prefix, include, heartbeat, timeout, part, consumer] =
             parameters::parse(head.uri.query(), names)?;
-        let heartbeat = heartbeat
-            .map(|value| {
-                duration(
-                    "heartbeat",
-                    &value,
-                    HEARTBEATS,
-                    "it must be from 1s to 60s, such as `10s`",
-                )
-            })
-            .transpose()?;
-        let timeout = timeout
-            .map(|value| parameters::timeout(&text("timeout", &value)?))
-            .transpose()?;
+        let expected = "it must be from 1s to 60s, such as `10s`";
+        let heartbeat = duration("heartbeat", &heartbeat, HEARTBEATS, expected)?;
+        let timeout = given("timeout", &timeout, parameters::timeout)?;
         let mode = match mode.as_deref() {
             None | Some(b"page") => Mode::Page,
             Some(b"poll") => Mode::Poll(timeout.unwrap_or(DEFAULT_TIMEOUT).min(LONGEST_POLL)),
@@ -91,27 +81,22 @@ impl Asked {
             let detail = "it has a position, a prefix and a part of its own; leave out `since`, `prefix` and `part`";
             return Err(invalid("consumer", detail));
         }
-        let consumer = consumer
-            .map(|name| consumer_name(&text("consumer", &name)?))
-            .transpose()?;
-        let since = match (last_event, since) {
-            (Some(token), _) => parse_since(&token)?,
-            (None, Some(since)) => parse_since(&text("since", &since)?)?,
-            (None, None) => Since::Now,
+        let consumer = given("consumer", &consumer, consumer_name)?;
+        let since = match last_event {
+            Some(token) => parse_since(&token)?,
+            None => given("since", &since, parse_since)?.unwrap_or(Since::Now),
         };
         let request = ChangesRequest {
             bucket,
             since,
             prefix: prefix.map_or_else(Bytes::new, |prefix| prefix.into_owned().into()),
-            part: part.map_or(Ok(Part::WHOLE), |part| parse_part(&text("part", &part)?))?,
+            part: given("part", &part, parse_part)?.unwrap_or(Part::WHOLE),
             values: match include.as_deref() {
                 None => Values::LeftOut,
                 Some(b"value") => Values::Included,
                 Some(_) => return Err(invalid("include", "it must be `value`, or left out")),
             },
-            limit: limit.map_or(Ok(MAX_CHANGES), |limit| {
-                list::limit_of(&text("limit", &limit)?, MAX_CHANGES)
-            })?,
+            limit: list::limit_of(&limit, MAX_CHANGES)?,
             wait: Duration::ZERO,
         };
         Ok(Asked {

@@ -7,7 +7,7 @@ use annulus_coordinator::{ChangesPage, Event, KeyEvent, KeyState, Removal, Serve
 use annulus_gateway::Held;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, header};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -46,11 +46,11 @@ impl Format {
         }
     }
 
-    pub(super) fn content_type(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
             Format::Lines => "application/x-ndjson",
             Format::ServerSentEvents => "text/event-stream",
-        })
+        }
     }
 
     /// The events of a page. Readers of the same page share them, and their memory.
