@@ -1,26 +1,33 @@
-//! Passes the requests of HTTP clients to the node. Each request gets exactly one answer, even if the node is not running.
+//! Passes the requests of clients to the node. Each request gets exactly one answer, even if the node is not running.
 //!
 //! Clients may be served on another thread than the node. The two share only the [`RequestQueue`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use annulus_coordinator::{Failure, Outcome, Reply, Request};
-use annulus_http::Telemetry;
 use annulus_node::{ClientId, Input};
-use annulus_security::Security;
 use foldhash::HashMap;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::admission::{Admission, Admitted};
+use super::admission::{Admission, Admitted, Work};
 use super::health::Health;
+use super::syncer::SyncCounters;
+
+/// A request that the node has not answered this long after its timeout ends all the same. The node's own failure says more, so it goes first.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// How often to look for such requests.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A client that waits for an answer.
 #[derive(Debug)]
 struct Waiting {
     answer: oneshot::Sender<Reply>,
     writes: bool,
+    /// When it ends without the node. Only requests about keys have a timeout.
+    ends_at: Option<Instant>,
     /// Counts the request as one in progress until it is answered. `None` if it waits for something to happen.
     _admitted: Option<Admitted>,
 }
@@ -31,32 +38,44 @@ impl Waiting {
         let _ = self.answer.send(reply);
     }
 
+    /// The node has closed while the request was in progress.
     fn fail(self, reason: &str) {
-        let reply = Err(closed(self.writes, reason));
-        self.answer(reply);
+        let failure = if self.writes {
+            timed_out(Outcome::Unknown)
+        } else {
+            let reason = reason.to_owned();
+            Failure::NotReady { reason }
+        };
+        self.answer(Err(failure));
     }
 }
 
-/// The failure of a request that was in progress when the node closed. The outcome of a write is unknown.
-fn closed(writes: bool, reason: &str) -> Failure {
-    if writes {
-        Failure::TimedOut {
-            required: 1,
-            answered: 0,
-            outcome: Outcome::Unknown,
-        }
-    } else {
-        Failure::NotReady {
-            reason: reason.to_owned(),
-        }
+fn timed_out(outcome: Outcome) -> Failure {
+    Failure::TimedOut {
+        required: 1,
+        answered: 0,
+        outcome,
     }
 }
 
-/// Where requests wait until the node takes them.
+/// The timeout of a request about keys, which is `default` unless it has its own. `None` for other requests.
+fn timeout_of(request: &Request, default: Duration) -> Option<Duration> {
+    let own = match request {
+        Request::Key(request) | Request::InSession { request, .. } => request.options.timeout,
+        Request::List(request) => request.options.timeout,
+        Request::Transaction(transaction) => transaction.timeout,
+        Request::Explained(request) => return timeout_of(request, default),
+        _ => return None,
+    };
+    Some(own.unwrap_or(default))
+}
+
+/// Where requests wait until the node takes them, and then until it answers.
 #[derive(Debug)]
 struct RequestQueue {
     /// The requests, or the reason why the node takes none.
     requests: Mutex<Result<Vec<(Request, Waiting)>, String>>,
+    taken: Mutex<HashMap<u64, Waiting>>,
     arrived: Notify,
 }
 
@@ -65,13 +84,34 @@ impl RequestQueue {
         // The guarded value is consistent after every statement, so a panic elsewhere does no harm.
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn taken(&self) -> MutexGuard<'_, HashMap<u64, Waiting>> {
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The node never sees those that it has not taken yet.
+    fn end_overdue(&self, now: Instant) {
+        let is_overdue = |waiting: &Waiting| waiting.ends_at.is_some_and(|at| at <= now);
+        if let Ok(requests) = &mut *self.requests() {
+            for (_, waiting) in requests.extract_if(.., |(_, waiting)| is_overdue(waiting)) {
+                waiting.answer(Err(timed_out(Outcome::None)));
+            }
+        }
+        for (_, waiting) in self.taken().extract_if(|_, waiting| is_overdue(waiting)) {
+            let outcome = if waiting.writes {
+                Outcome::Unknown
+            } else {
+                Outcome::None
+            };
+            waiting.answer(Err(timed_out(outcome)));
+        }
+    }
 }
 
 /// The clients of one node, as the node sees them. They stay connected when the disk fails and the node is closed and opened again.
 #[derive(Debug)]
 pub(crate) struct Clients {
     queue: Arc<RequestQueue>,
-    waiting: RefCell<HashMap<u64, Waiting>>,
     next: Cell<u64>,
 }
 
@@ -81,9 +121,9 @@ impl Clients {
         Clients {
             queue: Arc::new(RequestQueue {
                 requests: Mutex::new(Err(reason.to_owned())),
+                taken: Mutex::default(),
                 arrived: Notify::new(),
             }),
-            waiting: RefCell::default(),
             next: Cell::new(0),
         }
     }
@@ -97,7 +137,8 @@ impl Clients {
     pub(crate) fn close(&self, reason: &str) {
         let untouched = std::mem::replace(&mut *self.queue.requests(), Err(reason.to_owned()));
         let untouched = untouched.into_iter().flatten().map(|(_, waiting)| waiting);
-        for waiting in self.waiting.take().into_values().chain(untouched) {
+        let taken = std::mem::take(&mut *self.queue.taken());
+        for waiting in taken.into_values().chain(untouched) {
             waiting.fail(reason);
         }
     }
@@ -116,7 +157,10 @@ impl Clients {
     pub(crate) fn take(&self, into: &mut Vec<Input>) {
         let mut requests = self.queue.requests();
         let Ok(requests) = &mut *requests else { return };
-        let mut all = self.waiting.borrow_mut();
+        if requests.is_empty() {
+            return;
+        }
+        let mut all = self.queue.taken();
         for (request, waiting) in requests.drain(..) {
             let id = self.next.get();
             self.next.set(id + 1);
@@ -130,61 +174,66 @@ impl Clients {
 
     /// Gives the node's answer to the client, if it still waits.
     pub(crate) fn answer(&self, ClientId(id): ClientId, reply: Reply) {
-        if let Some(waiting) = self.waiting.borrow_mut().remove(&id) {
+        if let Some(waiting) = self.queue.taken().remove(&id) {
             waiting.answer(reply);
         }
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.close("the node is stopping");
     }
 }
 
 /// A request for the text of `/metrics`.
 pub(crate) type Scrape = oneshot::Sender<String>;
 
-/// The service behind the HTTP server.
+/// The service behind the gateway.
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     queue: Arc<RequestQueue>,
     admission: Admission,
-    health: Arc<Health>,
+    pub(crate) health: Arc<Health>,
     scrapes: mpsc::UnboundedSender<Scrape>,
-    security: Arc<Security>,
-    telemetry: Arc<Telemetry>,
+    /// `--timeout`.
+    timeout: Duration,
 }
 
 impl Service {
-    pub(crate) fn new(
-        clients: &Clients,
-        scrapes: mpsc::UnboundedSender<Scrape>,
-        security: Arc<Security>,
-        telemetry: Arc<Telemetry>,
-    ) -> Service {
+    pub(crate) fn new(clients: &Clients, scrapes: mpsc::UnboundedSender<Scrape>, timeout: Duration) -> Service {
         Service {
             queue: Arc::clone(&clients.queue),
             admission: Admission::new(Instant::now()),
             health: Arc::default(),
             scrapes,
-            security,
-            telemetry,
+            timeout,
         }
     }
 
     /// Finds out whether the node is overloaded. Must run on the node's thread.
-    pub(crate) async fn watch(self) {
-        self.admission.watch().await;
+    pub(crate) async fn watch(self, disk: Arc<SyncCounters>) {
+        self.admission.watch(disk).await;
     }
 
-    /// From now on, health checks fail, and each response closes its connection. Requests are served as before.
-    pub(crate) fn leave(&self) {
-        self.health.leave();
-    }
-
-    /// Whether anything checks the health of this node.
-    pub(crate) fn is_watched(&self) -> bool {
-        self.health.is_watched()
+    /// Starts a thread that ends overdue requests, even while the node's thread hangs.
+    pub(crate) fn enforce_timeouts(&self) -> std::io::Result<()> {
+        let queue = Arc::downgrade(&self.queue);
+        let work = move || {
+            while let Some(queue) = queue.upgrade() {
+                queue.end_overdue(Instant::now());
+                std::thread::sleep(LOOK_EVERY);
+            }
+        };
+        std::thread::Builder::new()
+            .name("annulus-timeout".to_owned())
+            .spawn(work)
+            .map(drop)
     }
 
     /// Passes a request to the node and waits for its answer.
-    pub(crate) fn ask(&self, request: Request) -> impl Future<Output = Reply> + 'static {
-        reply_of(request.policy().writes, self.queue(request))
+    pub(crate) async fn ask(&self, request: Request) -> Reply {
+        self.queue(request).await.expect("each request gets an answer")
     }
 
     fn queue(&self, request: Request) -> oneshot::Receiver<Reply> {
@@ -194,11 +243,22 @@ impl Service {
             Err(reason) => return refused(Failure::NotReady { reason: reason.clone() }),
         };
         let (answer, answered) = oneshot::channel();
-        let policy = request.policy();
+        let (policy, timeout) = (request.policy(), timeout_of(&request, self.timeout));
+        let work = if policy.writes && timeout.is_some() {
+            Work::WriteOfKeys
+        } else {
+            Work::Other
+        };
+        let admitted = (!policy.waits).then(|| self.admission.begin(work));
+        if let Some(None) = admitted {
+            let detail = "its disk is too slow for so many writes; nothing was done, so retry".to_owned();
+            return refused(Failure::Overloaded { detail });
+        }
         let waiting = Waiting {
             answer,
             writes: policy.writes,
-            _admitted: (!policy.waits).then(|| self.admission.begin()),
+            ends_at: timeout.and_then(|timeout| Instant::now().checked_add(timeout + GRACE)),
+            _admitted: admitted.flatten(),
         };
         // The driver takes all requests when it wakes up, so only the first must wake it.
         if requests.is_empty() {
@@ -216,20 +276,14 @@ fn refused(failure: Failure) -> oneshot::Receiver<Reply> {
     answered
 }
 
-async fn reply_of(writes: bool, answered: oneshot::Receiver<Reply>) -> Reply {
-    answered
-        .await
-        .unwrap_or_else(|_| Err(closed(writes, "the node is stopping")))
-}
-
-impl annulus_http::Service for Service {
-    fn call(&self, request: Request) -> impl Future<Output = Reply> + 'static {
+impl annulus_gateway::Service for Service {
+    fn call(&self, request: Request) -> oneshot::Receiver<Reply> {
         if matches!(request, Request::Ready)
             && let Err(failure) = self.health.check()
         {
-            return reply_of(false, refused(failure));
+            return refused(failure);
         }
-        reply_of(request.policy().writes, self.queue(request))
+        self.queue(request)
     }
 
     fn is_leaving(&self) -> bool {
@@ -237,7 +291,7 @@ impl annulus_http::Service for Service {
     }
 
     fn is_overloaded(&self) -> bool {
-        self.admission.is_full(Instant::now())
+        self.admission.is_full()
     }
 
     fn refuse(&self) -> Duration {
@@ -245,18 +299,10 @@ impl annulus_http::Service for Service {
         self.admission.refuse().mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn metrics(&self) -> impl Future<Output = String> + 'static {
+    fn metrics(&self) -> oneshot::Receiver<String> {
         let (text, rendered) = oneshot::channel();
         let _ = self.scrapes.send(text);
-        async move { rendered.await.unwrap_or_default() }
-    }
-
-    fn security(&self) -> Arc<Security> {
-        Arc::clone(&self.security)
-    }
-
-    fn telemetry(&self) -> Arc<Telemetry> {
-        Arc::clone(&self.telemetry)
+        rendered
     }
 }
 
@@ -269,7 +315,7 @@ mod tests {
 
     fn start() -> (Clients, Service) {
         let clients = Clients::new("opening");
-        let service = Service::new(&clients, mpsc::unbounded_channel().0, Arc::default(), Arc::default());
+        let service = Service::new(&clients, mpsc::unbounded_channel().0, Duration::from_secs(5));
         (clients, service)
     }
 
@@ -372,8 +418,24 @@ mod tests {
     }
 
     #[test]
+    fn an_overdue_write_has_an_unknown_outcome_only_if_the_node_has_taken_it() {
+        let (clients, service) = start();
+        clients.open();
+        let mut taken = service.queue(write());
+        clients.take(&mut Vec::new());
+        let (mut queued, mut ring) = (service.queue(write()), service.queue(Request::Ring));
+        clients.queue.end_overdue(Instant::now());
+        assert!(taken.try_recv().is_err() && queued.try_recv().is_err());
+        clients.queue.end_overdue(Instant::now() + service.timeout + GRACE);
+        assert_eq!(taken.try_recv().unwrap(), Err(timed_out(Outcome::Unknown)));
+        assert_eq!(queued.try_recv().unwrap(), Err(timed_out(Outcome::None)));
+        assert!(ring.try_recv().is_err());
+        assert_eq!(clients.queued(), 1);
+    }
+
+    #[test]
     fn a_write_whose_node_vanishes_has_an_unknown_outcome() {
-        use annulus_http::Service as _;
+        use annulus_gateway::Service as _;
         let (clients, service) = start();
         clients.open();
         let (written, read) = (service.call(write()), service.call(Request::Ready));
@@ -381,12 +443,12 @@ mod tests {
         drop(clients);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         assert!(matches!(
-            runtime.block_on(written),
+            runtime.block_on(written).unwrap(),
             Err(Failure::TimedOut {
                 outcome: Outcome::Unknown,
                 ..
             })
         ));
-        assert!(matches!(runtime.block_on(read), Err(Failure::NotReady { .. })));
+        assert!(matches!(runtime.block_on(read).unwrap(), Err(Failure::NotReady { .. })));
     }
 }

@@ -68,8 +68,7 @@ async fn read_with_a_bug(directory: &RefCell<DataDirectory>) {
     let service = Service::new(
         &incarnation.clients,
         mpsc::unbounded_channel().0,
-        Arc::default(),
-        Arc::default(),
+        Duration::from_secs(5),
     );
     let has_bug = Arc::default();
     let engine = Box::new(Buggy(MemoryEngine::new(), Arc::clone(&has_bug)));

@@ -18,6 +18,7 @@ use annulus_commands::kafka::{Sasl, Schema};
 use annulus_commands::logs::{self, LogFormat};
 use annulus_commands::otlp::OtlpEndpoint;
 use annulus_commands::units::LARGEST_VALUE_BYTES;
+use annulus_gateway::GateLimits;
 use annulus_http::{Limits, Sites};
 use annulus_node::Settings;
 use annulus_ring::{Capacity, MAX_REPLICAS, MachineName, NodeName, Partitions};
@@ -115,7 +116,7 @@ fn node() -> Settings {
 options! {
     required {
         /// Name of this node, unique in the cluster: 1 to 64 characters from a-z A-Z 0-9 . _ -
-        #[arg(value_name = "NAME", value_parser = parse_name)]
+        #[arg(value_name = "NAME", value_parser = NodeName::parse)]
         name: NodeName,
         /// Data directory; it belongs to this node for good, and no other node can use it
         #[arg(value_name = "DIR")]
@@ -218,7 +219,7 @@ options! {
         timeout: Span = Span(node().timeout),
         /// Maximum size of a value
         #[arg(value_name = "SIZE")]
-        max_value_bytes: Size = Size(Limits::default().max_value_bytes as u64),
+        max_value_bytes: Size = Size(GateLimits::default().max_value_bytes as u64),
         /// Close a connection if the headers of a request take longer than this, or if its body or response stalls for this long
         #[arg(value_name = "TIME")]
         request_timeout: Span = Span(Limits::default().request_timeout),
@@ -230,13 +231,13 @@ options! {
         allow_origins: Texts = "",
         /// Maximum number of client connections
         #[arg(value_name = "COUNT", value_parser = parse_positive)]
-        max_connections: usize = Limits::default().max_connections,
+        max_connections: usize = GateLimits::default().max_connections,
         /// Maximum number of requests in progress; further requests are answered with 429
         #[arg(value_name = "COUNT", value_parser = parse_positive)]
-        max_inflight_requests: usize = Limits::default().max_inflight_requests,
+        max_inflight_requests: usize = GateLimits::default().max_inflight_requests,
         /// Maximum size of all request bodies in progress; further requests are answered with 429
         #[arg(value_name = "SIZE")]
-        max_inflight_bytes: Size = Size(Limits::default().max_inflight_bytes as u64),
+        max_inflight_bytes: Size = Size(GateLimits::default().max_inflight_bytes as u64),
         /// With less free disk space than this, store no new values; other owners of the keys store them
         #[arg(value_name = "SIZE")]
         min_free_bytes: Size = Size(node().min_free_bytes),
@@ -355,7 +356,6 @@ impl Config {
 
     /// Checks the options that depend on each other, and the ranges.
     fn check(&self) -> Result<(), ConfigError> {
-        let refuse = |option: &str, detail: &str| Err(ConfigError::new(option, detail));
         if self.data_dir.as_os_str().is_empty() {
             return refuse("data-dir", "is empty");
         }
@@ -425,10 +425,7 @@ impl Config {
         ];
         for (option, span) in times {
             if !(Duration::from_millis(10)..=Duration::from_secs(366 * 86_400)).contains(&span.0) {
-                return Err(ConfigError::new(
-                    option,
-                    &format!("{span} is not between 10ms and one year"),
-                ));
+                return refuse(option, &format!("{span} is not between 10ms and one year"));
             }
         }
         if self.region_latency > LARGEST_REGION_LATENCY {
@@ -436,7 +433,7 @@ impl Config {
                 "{} is more than {LARGEST_REGION_LATENCY}; the nodes could not greet each other in time",
                 self.region_latency
             );
-            return Err(ConfigError::new("region-latency", &detail));
+            return refuse("region-latency", &detail);
         }
         let largest = LARGEST_VALUE_LIMIT;
         if self.max_value_bytes > largest {
@@ -444,14 +441,14 @@ impl Config {
                 "{} is more than {largest}, the largest value that annulus supports",
                 self.max_value_bytes
             );
-            return Err(ConfigError::new("max-value-bytes", &detail));
+            return refuse("max-value-bytes", &detail);
         }
         if self.recorder_bytes > Size(1 << 30) {
             let detail = format!(
                 "{} is more than 1GiB; the node pauses while it copies a recording",
                 self.recorder_bytes
             );
-            return Err(ConfigError::new("recorder-bytes", &detail));
+            return refuse("recorder-bytes", &detail);
         }
         let rates = [
             ("catch-up-rate", self.catch_up_rate),
@@ -462,7 +459,7 @@ impl Config {
                 let detail = format!(
                     "{rate} per second is less than {LEAST_CATCH_UP_RATE}; owners would time out before they get an answer"
                 );
-                return Err(ConfigError::new(option, &detail));
+                return refuse(option, &detail);
             }
         }
         if self.max_inflight_bytes < self.max_value_bytes {
@@ -470,7 +467,7 @@ impl Config {
                 "{} is less than --max-value-bytes {}",
                 self.max_inflight_bytes, self.max_value_bytes
             );
-            return Err(ConfigError::new("max-inflight-bytes", &detail));
+            return refuse("max-inflight-bytes", &detail);
         }
         Ok(())
     }
@@ -485,6 +482,10 @@ const LARGEST_REGION_LATENCY: Span = Span(Duration::from_secs(2));
 /// A value must fit into a frame between nodes, together with its key, context and metadata.
 const LARGEST_VALUE_LIMIT: Size = Size(LARGEST_VALUE_BYTES);
 
+fn refuse(option: &str, detail: &str) -> Result<(), ConfigError> {
+    Err(ConfigError::new(option, detail))
+}
+
 fn missing(field: &str) -> ConfigError {
     let option = field.replace('_', "-");
     let detail = format!(
@@ -492,10 +493,6 @@ fn missing(field: &str) -> ConfigError {
         layers::variable(&option)
     );
     ConfigError::new(&option, &detail)
-}
-
-fn parse_name(text: &str) -> Result<NodeName, String> {
-    NodeName::parse(text).map_err(|error| error.to_string())
 }
 
 fn parse_place(text: &str) -> Result<String, String> {

@@ -17,6 +17,9 @@ use crate::{
 /// Longest time to keep discarding a client's input after its response.
 const LONGEST_LINGER: Duration = Duration::from_secs(5);
 
+/// While answers have used up their memory, a client must take some of its own within this time.
+const LONGEST_STALL: Duration = Duration::from_secs(1);
+
 /// The time between two sweeps (a tick), and the limits in ticks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
@@ -24,6 +27,7 @@ pub(crate) struct Pace {
     request: u32,
     idle: u32,
     linger: u32,
+    stall: u32,
 }
 
 impl Pace {
@@ -37,6 +41,7 @@ impl Pace {
             request: ticks(limits.request_timeout),
             idle: ticks(limits.idle_timeout),
             linger: ticks(limits.request_timeout.min(LONGEST_LINGER)),
+            stall: ticks(LONGEST_STALL) - 1,
         }
     }
 }
@@ -86,9 +91,9 @@ pub(crate) struct Activity {
     phase_bytes: Cell<u64>,
     blocked_since: Cell<Option<u32>>,
     /// Bytes read that are not counted for an account yet.
-    received: Cell<u64>,
+    pub(crate) received: Cell<u64>,
     /// Likewise, bytes written.
-    sent: Cell<u64>,
+    pub(crate) sent: Cell<u64>,
     /// When the connection was opened, as long as it must show credentials and has not.
     stranger_since: Cell<Option<u32>>,
     read_ahead: Cell<bool>,
@@ -154,14 +159,6 @@ impl Activity {
         self.last_read.set(self.clock.get());
         self.phase_bytes.set(self.phase_bytes.get() + bytes.len() as u64);
         self.received.update(|count| count + bytes.len() as u64);
-    }
-
-    pub(crate) fn take_received(&self) -> u64 {
-        self.received.take()
-    }
-
-    pub(crate) fn take_sent(&self) -> u64 {
-        self.sent.take()
     }
 
     pub(crate) fn note_stranger(&self) {
@@ -240,6 +237,12 @@ impl Activity {
         if let Some(waker) = &*self.waker.borrow() {
             waker.wake_by_ref();
         }
+    }
+
+    /// Whether the client has stopped reading an answer. Pages of changes have a memory of their own.
+    pub(crate) fn has_stalled(&self, pace: Pace) -> bool {
+        let is_long = |since| self.clock.get().wrapping_sub(since) > pace.stall;
+        self.phase.get() != Phase::Waiting && self.blocked_since.get().is_some_and(is_long)
     }
 
     /// The limit that the connection has exceeded, if any.

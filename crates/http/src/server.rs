@@ -1,24 +1,17 @@
 //! Accepts connections and serves them, and drains them on shutdown.
 
 use std::{
-    future::poll_fn,
-    io::{self, Write as _},
-    net::SocketAddr,
-    num::NonZeroUsize,
-    os::fd::AsRawFd as _,
-    pin::pin,
-    rc::Rc,
-    sync::Arc,
-    task::Poll,
-    thread,
-    time::Duration,
+    future::poll_fn, io, net::SocketAddr, num::NonZeroUsize, os::fd::AsRawFd as _, pin::pin, rc::Rc, task::Poll,
+    thread, time::Duration,
 };
 
-use annulus_security::{HandshakeError, Port, Stream};
+use annulus_gateway::Held;
+use annulus_security::Stream;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{
     net::{TcpListener, TcpStream},
+    runtime::Handle,
     sync::{mpsc, oneshot},
     task::{JoinSet, LocalSet},
 };
@@ -26,16 +19,18 @@ use tokio::{
 use crate::{
     activity::Phase,
     connection::Socket,
-    gate::Connected,
-    limits::{Limits, READ_BUFFER_BYTES},
+    limits::READ_BUFFER_BYTES,
     metrics::increment,
-    problem::TOO_MANY_CONNECTIONS,
     route,
-    state::{Connection, Server, Service, Shared},
+    state::{Api, Connection, Server},
+    surplus,
 };
 
 /// Pause before accepting again after an error that affects all connections, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// While so many connections are being refused, no further ones are accepted. They take file descriptors that are kept for others.
+const MOST_REFUSING: usize = 8;
 
 /// Serves the API on `listener` until `shutdown` resolves, then drains the connections.
 ///
@@ -45,24 +40,19 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Must be called inside a [`tokio::task::LocalSet`], because every connection is a local task.
 ///
 /// ```
-/// use std::{future, rc::Rc, time::Duration};
+/// use std::{future, sync::Arc};
 ///
 /// use annulus_coordinator::{Answer, Reply, Request};
-/// use annulus_http::{Limits, Service, serve};
+/// use annulus_gateway::{GateLimits, Gateway, Service};
+/// use annulus_http::{Api, Limits, serve};
+/// use tokio::sync::oneshot;
 ///
 /// struct AlwaysReady;
 /// impl Service for AlwaysReady {
-///     fn call(&self, _: Request) -> impl Future<Output = Reply> + 'static {
-///         future::ready(Ok(Answer::Ready { warning: None }))
-///     }
-///     fn is_overloaded(&self) -> bool {
-///         false
-///     }
-///     fn refuse(&self) -> Duration {
-///         Duration::from_secs(1)
-///     }
-///     fn metrics(&self) -> impl Future<Output = String> + 'static {
-///         future::ready(String::new())
+///     fn call(&self, _: Request) -> oneshot::Receiver<Reply> {
+///         let (answer, answered) = oneshot::channel();
+///         let _ = answer.send(Ok(Answer::Ready { warning: None }));
+///         answered
 ///     }
 /// }
 ///
@@ -70,19 +60,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 /// tokio::task::LocalSet::new().block_on(&runtime, async {
 ///     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-///     serve(listener, Rc::new(AlwaysReady), Limits::default(), future::ready(())).await;
+///     let gateway = Gateway::new(AlwaysReady, Arc::default(), GateLimits::default());
+///     serve(listener, Api::new(gateway, Limits::default(), Arc::default()), future::ready(())).await;
 ///     Ok(())
 /// })
 /// # }
 /// ```
-pub async fn serve<S: Service>(
-    listener: TcpListener,
-    service: Rc<S>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()>,
-) {
-    let shared = Shared::new(limits, &*service);
-    let server = Rc::new(Server::new(service, shared));
+pub async fn serve(listener: TcpListener, api: Api, shutdown: impl Future<Output = ()>) {
+    let server = Server::new(api);
     let accept = async {
         accept(
             &listener,
@@ -96,68 +81,80 @@ pub async fn serve<S: Service>(
     run_until_drained(&server, accept).await;
 }
 
-/// Serves the API like [`serve`], on several threads. This thread accepts the connections, and the others get them in turn.
+/// Serves the API like [`serve`], on several threads. One more accepts the connections, and they get them in turn. So they go on
+/// while the calling thread hangs.
 ///
 /// # Errors
 /// If a thread cannot be started.
-pub async fn serve_on_threads<S: Service + Clone + Send>(
+pub async fn serve_on_threads(
     listener: TcpListener,
-    service: S,
-    limits: Limits,
+    mut api: Api,
     threads: NonZeroUsize,
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let shared = Shared::new(limits, &service);
-    let (mut streams, mut workers) = (Vec::new(), JoinSet::new());
+    api.home = Some(Handle::current());
+    let (mut streams, mut running) = (Vec::new(), JoinSet::new());
     for _ in 0..threads.get() {
-        let (give, given) = mpsc::unbounded_channel();
+        let ((give, given), api) = (mpsc::unbounded_channel(), api.clone());
         streams.push(give);
-        workers.spawn(start_worker(given, service.clone(), Arc::clone(&shared))?);
+        running.spawn(start_thread("annulus-http", move || serve_given(given, api))?);
     }
     let mut turn = 0;
-    let deal = |stream: TcpStream, from, connected| {
+    let deal = move |stream: TcpStream, from, connected| {
         turn = (turn + 1) % streams.len();
         // This fails only if the socket cannot be deregistered. Then the client sees the connection close.
         if let Ok(stream) = stream.into_std() {
             let _ = streams[turn].send((stream, from, connected));
         }
     };
-    accept(&listener, &shared, deal, shutdown).await;
-    drop((listener, streams));
-    workers.join_all().await;
+    let (listener, (stop, stopped)) = (listener.into_std()?, oneshot::channel::<()>());
+    let accepting = start_thread("annulus-accept", async move || {
+        accept(&TcpListener::from_std(listener)?, &api, deal, async {
+            _ = stopped.await
+        })
+        .await;
+        Ok(())
+    })?;
+    let stopping = async {
+        shutdown.await;
+        drop(stop);
+        Ok(())
+    };
+    tokio::try_join!(accepting, stopping)?;
+    running.join_all().await.into_iter().collect()
+}
+
+/// Starts a thread with a runtime of its own. The returned future has the result of its work.
+fn start_thread<F: Future<Output = io::Result<()>>>(
+    name: &'static str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<impl Future<Output = io::Result<()>>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (done, result) = oneshot::channel();
+    let work = move || done.send(LocalSet::new().block_on(&runtime, work()));
+    thread::Builder::new().name(name.to_owned()).spawn(work)?;
+    Ok(async { result.await.map_err(io::Error::other)? })
+}
+
+/// Serves the connections that are sent to it, until the channel and all of them are closed.
+async fn serve_given(
+    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Held)>,
+    api: Api,
+) -> io::Result<()> {
+    let server = Server::new(api);
+    let receive = async {
+        while let Some((stream, from, connected)) = given.recv().await {
+            if let Ok(stream) = TcpStream::from_std(stream) {
+                open_connection(&server, stream, from, connected);
+            }
+        }
+    };
+    run_until_drained(&server, receive).await;
     Ok(())
 }
 
-/// Starts a thread that serves the connections sent to it. The returned future resolves when the channel and all connections are closed.
-fn start_worker<S: Service + Send>(
-    mut given: mpsc::UnboundedReceiver<(std::net::TcpStream, SocketAddr, Connected)>,
-    service: S,
-    shared: Arc<Shared>,
-) -> io::Result<impl Future<Output = ()>> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (done, drained) = oneshot::channel::<()>();
-    let work = move || {
-        let server = Rc::new(Server::new(Rc::new(service), shared));
-        LocalSet::new().block_on(&runtime, async {
-            let receive = async {
-                while let Some((stream, from, connected)) = given.recv().await {
-                    if let Ok(stream) = TcpStream::from_std(stream) {
-                        open_connection(&server, stream, from, connected);
-                    }
-                }
-            };
-            run_until_drained(&server, receive).await;
-        });
-        drop(done);
-    };
-    thread::Builder::new().name("annulus-http".to_owned()).spawn(work)?;
-    Ok(async {
-        let _ = drained.await;
-    })
-}
-
 /// Runs until no more connections come and all are closed.
-async fn run_until_drained<S: Service>(server: &Server<S>, connections: impl Future<Output = ()>) {
+async fn run_until_drained(server: &Server, connections: impl Future<Output = ()>) {
     let work = async {
         connections.await;
         server.drain().await;
@@ -170,33 +167,36 @@ async fn run_until_drained<S: Service>(server: &Server<S>, connections: impl Fut
 
 async fn accept(
     listener: &TcpListener,
-    shared: &Shared,
-    mut give: impl FnMut(TcpStream, SocketAddr, Connected),
+    api: &Api,
+    mut give: impl FnMut(TcpStream, SocketAddr, Held),
     shutdown: impl Future<Output = ()>,
 ) {
-    let mut shutdown = pin!(shutdown);
+    let (mut shutdown, mut refusing) = (pin!(shutdown), JoinSet::new());
     loop {
+        if refusing.len() >= MOST_REFUSING {
+            refusing.join_next().await;
+        }
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown => return,
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, from)) => match admit(&stream, shared) {
+            Ok((stream, from)) => match admit(&stream, api) {
                 Ok(connected) => give(stream, from, connected),
                 Err(reason) => {
-                    increment(&shared.metrics.refused);
-                    increment(&shared.metrics.overloaded);
+                    increment(&api.metrics.refused);
+                    increment(&api.metrics.overloaded);
                     warn(reason);
                     // An answer with TLS would need a handshake.
-                    if !shared.security.has_tls() {
-                        refuse(stream);
+                    if !api.gateway.has_tls() {
+                        refusing.spawn(surplus::refuse(stream, api.limits.sites.clone()));
                     }
                 }
             },
             Err(error) if concerns_one_connection(&error) => {}
             Err(error) => {
-                increment(&shared.metrics.accept_errors);
+                increment(&api.metrics.accept_errors);
                 warn(&error.to_string());
                 tokio::select! {
                     () = &mut shutdown => return,
@@ -208,26 +208,14 @@ async fn accept(
 }
 
 /// Counts the connection, or says which limit has been reached.
-fn admit(stream: &TcpStream, shared: &Shared) -> Result<Connected, &'static str> {
+fn admit(stream: &TcpStream, api: &Api) -> Result<Held, &'static str> {
     let descriptor = usize::try_from(stream.as_raw_fd()).unwrap_or(usize::MAX);
-    if descriptor >= shared.limits.files {
+    if descriptor >= api.limits.files {
         return Err(
             "the other file descriptors are for the storage engine and for peers; raise the limit with ulimit -n",
         );
     }
-    shared.gate.connect().ok_or("--max-connections has been reached")
-}
-
-/// Tells the client why the connection closes.
-fn refuse(stream: TcpStream) {
-    let problem = TOO_MANY_CONNECTIONS
-        .because("the node has reached its limit of open connections; use fewer, or another node")
-        .fact("outcome", "none");
-    // The response fits into the buffer of a new socket. If the write fails anyway, the client only sees the
-    // connection close. tokio does not know yet that the socket can be written.
-    let _ = stream
-        .into_std()
-        .and_then(|mut socket| socket.write(&problem.to_last_response()));
+    api.gateway.gate.connect().ok_or("--max-connections has been reached")
 }
 
 /// Logs a line for each connection. The program limits how often the same line appears, and counts the others.
@@ -244,7 +232,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
     )
 }
 
-fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, from: SocketAddr, connected: Connected) {
+fn open_connection(server: &Rc<Server>, stream: TcpStream, from: SocketAddr, connected: Held) {
     let number = increment(&server.metrics.accepted);
     // This fails only if the socket is already closed, and then the first read fails too.
     let _ = stream.set_nodelay(true);
@@ -252,41 +240,28 @@ fn open_connection<S: Service>(server: &Rc<Server<S>>, stream: TcpStream, from: 
 }
 
 /// Does the TLS handshake, if the client wants one. `None` if it fails, is overdue, or the node stops.
-async fn handshake<S: Service>(open: &Connection<S>, stream: TcpStream) -> Option<Stream> {
+async fn handshake(open: &Connection, stream: TcpStream) -> Option<Stream> {
     let (server, activity) = (&open.server, &open.activity);
     let mut accept = pin!(async {
-        stream.readable().await?;
+        stream.readable().await.ok()?;
         // It has as much time as the head of a request.
         activity.enter(Phase::Head);
-        server
-            .security
-            .accept(stream, Port::Clients, open.caller.address().ip())
-            .await
+        open.handshake(stream).await
     });
     let accepted = poll_fn(|cx| {
         activity.keep_waker(cx.waker());
         if activity.is_abandoned() || server.is_closing() {
             return Poll::Ready(None);
         }
-        accept.as_mut().poll(cx).map(Some)
+        accept.as_mut().poll(cx)
     });
-    match accepted.await? {
-        Ok(opened) => {
-            activity.enter(Phase::Idle);
-            Some(open.caller.on_opened(opened))
-        }
-        Err(HandshakeError::Io(_)) => None,
-        Err(error) => {
-            open.log_refusal(None, None, error.to_string());
-            None
-        }
-    }
+    accepted.await.inspect(|_| activity.enter(Phase::Idle))
 }
 
 /// Serves one connection until it ends, is overdue, or is drained.
-async fn run<S: Service>(open: Rc<Connection<S>>, stream: TcpStream) {
+async fn run(open: Rc<Connection>, stream: TcpStream) {
     let (server, activity) = (&open.server, &open.activity);
-    let stream = if server.security.has_tls() {
+    let stream = if server.gateway.has_tls() {
         let Some(stream) = Box::pin(handshake(&open, stream)).await else {
             return;
         };

@@ -9,26 +9,26 @@ use annulus_coordinator::{
     AccessAnswer, AccessChanged, AccessRequest, AccountLimits, AccountName, AccountSettings, AccountView, Answer,
     Failure, May, Request, Right, Rights, TokenHash,
 };
+use annulus_gateway::WriteCondition;
 use annulus_ring::{Bucket, MAX_KEY_BYTES};
 use annulus_security::Token;
-use http::{HeaderValue, StatusCode, header, request::Parts};
+use http::{StatusCode, header, request::Parts};
 
-use super::{buckets::accept_json, consumers, unexpected};
+use super::{consumers, unexpected};
 use crate::{
     body::RequestBody,
-    conditions::{self, WriteCondition},
-    expiry,
+    conditions, expiry,
     parameters::{self, invalid},
-    problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_HEADER, INVALID_JSON, Problem},
+    problem::{CONDITION_FAILED, Handled, INVALID_BUCKET, INVALID_JSON, Problem, invalid_header},
     response::{self, Body, Response},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// Stands for all buckets in a right.
 const ALL_BUCKETS: &str = "*";
 
 /// `GET /v1/accounts`.
-pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts) -> Handled {
+pub(crate) async fn all(connection: &Rc<Connection>, head: Parts) -> Handled {
     parameters::none(head.uri.query())?;
     let AccessAnswer::Accounts(views) = ask(connection, AccessRequest::List).await? else {
         return Err(unexpected());
@@ -38,8 +38,8 @@ pub(crate) async fn all<S: Service>(connection: &Rc<Connection<S>>, head: Parts)
 }
 
 /// `PUT`, `POST`, `GET` and `DELETE /v1/accounts/{name}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     name: AccountName,
     verb: Verb,
     head: Parts,
@@ -50,12 +50,13 @@ pub(crate) async fn one<S: Service>(
     let token = Token::random();
     let request = match verb {
         Verb::Put => {
-            accept_json(&head.headers)?;
             let WriteCondition::Node(condition) = conditions::of_write(&head.headers)? else {
-                let detail = "if-unmodified-since: an account has no date; use If-Match";
-                return Err(INVALID_HEADER.because(detail).fact("header", "if-unmodified-since"));
+                return Err(invalid_header(
+                    "if-unmodified-since",
+                    "an account has no date; use If-Match",
+                ));
             };
-            let (settings, restored) = parse(&name, &connection.read_document(body).await?)?;
+            let (settings, restored) = parse(&name, &body.document(connection, &head).await?)?;
             AccessRequest::Put {
                 settings,
                 name,
@@ -74,10 +75,7 @@ pub(crate) async fn one<S: Service>(
     }
 }
 
-pub(super) async fn ask<S: Service>(
-    connection: &Rc<Connection<S>>,
-    request: AccessRequest,
-) -> Result<AccessAnswer, Problem> {
+pub(super) async fn ask(connection: &Rc<Connection>, request: AccessRequest) -> Result<AccessAnswer, Problem> {
     match connection.ask(Request::Access(Box::new(request))).await {
         Ok(Answer::Access(answer)) => Ok(*answer),
         Ok(_) => Err(unexpected()),
@@ -105,11 +103,8 @@ fn show(view: &AccountView, token: Option<&Token>) -> Response {
         token: token.map(|token| token.reveal().to_owned()),
         unreached: Vec::new(),
     };
-    let mut response = response::json(StatusCode::OK, &change);
-    response.headers_mut().extend([
-        (header::ETAG, response::etag(view.etag)),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-    ]);
+    let mut response = response::no_store(response::json(StatusCode::OK, &change));
+    response.headers_mut().insert(header::ETAG, response::etag(view.etag));
     response
 }
 

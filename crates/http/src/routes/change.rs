@@ -1,11 +1,11 @@
 //! `POST /v1/kv/{bucket}/{key}?op=`: one operation on a counter, a set or a map.
 
-use std::borrow::Cow;
 use std::num::NonZeroI64;
 use std::rc::Rc;
 
 use annulus_causality::{Change, Element, Field, MAX_ELEMENT_BYTES, MAX_FIELD_BYTES, Provenance};
 use annulus_coordinator::{KeyRequest, Operation};
+use annulus_gateway::Past;
 use annulus_ring::{Bucket, Key};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
@@ -13,12 +13,11 @@ use http::{HeaderMap, request::Parts};
 use super::{kv, replace, strong, touch};
 use crate::{
     body::RequestBody,
-    expiry::Past,
     headers,
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     parameters::{self, invalid},
     problem::{Handled, Problem},
-    state::{Connection, Service},
+    state::Connection,
     write_headers,
 };
 
@@ -33,9 +32,9 @@ pub(crate) enum Op {
 }
 
 /// An operation as the client sent it, not yet checked.
-pub(crate) struct Asked<'a> {
+pub(crate) struct Asked {
     pub(crate) op: Op,
-    pub(crate) by: Option<Cow<'a, str>>,
+    pub(crate) by: Option<String>,
     pub(crate) to: Option<String>,
     pub(crate) provenance: Provenance,
     pub(crate) field: Option<String>,
@@ -72,7 +71,7 @@ impl Op {
     }
 }
 
-impl Asked<'_> {
+impl Asked {
     /// Checks the operation. It must have everything that it needs, and nothing that belongs to another one.
     pub(crate) fn into_change(self) -> Result<Change, Problem> {
         if self.by.is_some() && self.op != Op::Increment {
@@ -134,8 +133,8 @@ fn amount(text: &str) -> Result<NonZeroI64, Problem> {
 }
 
 /// `POST /v1/kv/{bucket}/{key}`.
-pub(crate) async fn post<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn post(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: Parts,
@@ -162,15 +161,11 @@ pub(crate) async fn post<S: Service>(
                    expiry of a value)";
         invalid("op", ops)
     })?;
-    let text = |name, value: Option<Cow<'_, [u8]>>| {
-        value
-            .map(|value| parameters::text(name, &value).map(Cow::into_owned))
-            .transpose()
-    };
-    let (by, field) = (text("by", by)?.map(Cow::Owned), text("field", field)?);
-    let (to, provenance) = (text("to", to)?, parameters::provenance(&lineage)?);
+    let text = |name, value| parameters::given(name, value, |text| Ok(text.to_owned()));
+    let (by, field) = (text("by", &by)?, text("field", &field)?);
+    let (to, provenance) = (text("to", &to)?, parameters::provenance(&lineage)?);
     let (options, refusal) = match expiry {
-        Some(expiry) => (expiry.add_anyway(options), expiry.refusal(op.past()?)),
+        Some(expiry) => (expiry.add_to(options), expiry.refusal(op.past()?)),
         None => (options, None),
     };
     refuse_meta(&head.headers)?;
@@ -178,20 +173,16 @@ pub(crate) async fn post<S: Service>(
         write_headers::require_length(&head)?;
     }
     let token = headers::context(&head.headers)?;
-    let session = headers::Session::of(&head.headers)?;
+    let session = headers::session(&head.headers)?;
     let content_type = headers::content_type(&head.headers)?;
     let keyed = Keyed::of(&head);
     drop(head);
-    let server = &connection.server;
     let limit = match op {
-        Op::Set => server.limits.max_value_bytes,
-        _ => MAX_ELEMENT_BYTES.min(server.limits.max_value_bytes),
+        Op::Set => connection.max_value_bytes(),
+        _ => MAX_ELEMENT_BYTES.min(connection.max_value_bytes()),
     };
-    let (value, _held) = body.read(limit, &server.gate).await?;
-    let idempotency = match keyed {
-        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &value).await?,
-        None => None,
-    };
+    let (value, _held) = body.read(limit, connection.gate()).await?;
+    let idempotency = complete(keyed, connection, (&bucket, key.as_bytes()), &value).await?;
     let asked = Asked {
         op,
         by,

@@ -12,14 +12,14 @@ use annulus_ring::Bucket;
 use http::{StatusCode, Uri, request::Parts};
 use serde_json::{Map, Value};
 
-use super::{admin::respond, buckets::accept_json};
+use super::admin::respond;
 use crate::{
     body::RequestBody,
     parameters::{self, invalid},
-    problem::{Handled, INVALID_BUCKET, INVALID_JSON, Problem},
+    problem::{Handled, INVALID_JSON, Problem},
     response::{self, Body, seconds},
-    state::{Connection, Service},
-    target::refuse_dots,
+    state::Connection,
+    target::{bucket_named, refuse_dots},
 };
 
 /// The members of a link that only a GET has. A PUT ignores them.
@@ -44,8 +44,8 @@ const SHOWN_ONLY: [&str; 17] = [
 ];
 
 /// `PUT`, `POST`, `GET` and `DELETE /v1/links/{name}`.
-pub(crate) async fn one<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(crate) async fn one(
+    connection: &Rc<Connection>,
     name: LinkName,
     verb: Verb,
     head: Parts,
@@ -56,15 +56,14 @@ pub(crate) async fn one<S: Service>(
     }
     let request = match verb {
         Verb::Put => {
-            accept_json(&head.headers)?;
-            let spec = parse(&name, &connection.read_document(body).await?)?;
+            let spec = parse(&name, &body.document(connection, &head).await?)?;
             LinkRequest::Put(name, spec)
         }
         Verb::Post => {
             let [op, keep] = parameters::parse(head.uri.query(), ["op", "keep"])?;
             let request = operation(name, op.as_deref(), keep.as_deref())?;
             let [op, keep] = [&op, &keep].map(|word| word.as_deref().map(String::from_utf8_lossy));
-            connection.note_parameters(&serde_json::json!({ "op": op, "keep": keep }));
+            connection.note_document(serde_json::json!({ "op": op, "keep": keep }).to_string().into());
             request
         }
         Verb::Delete => return remove(connection, name).await,
@@ -78,7 +77,7 @@ pub(crate) async fn one<S: Service>(
 }
 
 /// Both the `204` and the `404` of a repeated request name the nodes that may still run the link.
-async fn remove<S: Service>(connection: &Rc<Connection<S>>, name: LinkName) -> Handled {
+async fn remove(connection: &Rc<Connection>, name: LinkName) -> Handled {
     let request = Request::Links(Box::new(LinkRequest::Remove(name.clone())));
     let (was_gone, unreached) = match connection.ask(request).await? {
         Answer::Unlinked { was_gone, unreached } => (was_gone, unreached),
@@ -220,7 +219,7 @@ fn covers(given: &api::LinkSettings) -> Result<Covers, Problem> {
 }
 
 fn bucket(name: &str) -> Result<Bucket, Problem> {
-    let bucket = Bucket::parse(name).map_err(|error| INVALID_BUCKET.because(error.to_string()).fact("bucket", name))?;
+    let bucket = bucket_named(name)?;
     refuse_dots(&bucket).map(|()| bucket)
 }
 

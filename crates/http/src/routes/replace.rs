@@ -7,22 +7,21 @@ use annulus_causality::{
     Provenance, Replacement,
 };
 use annulus_coordinator::{Condition, KeyRequest, Operation};
+use annulus_gateway::WriteCondition;
 use annulus_ring::{Bucket, Key};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, request::Parts};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{buckets, change, kv};
+use super::{change, kv};
 use crate::{
     body::RequestBody,
-    conditions::{self, WriteCondition},
-    expiry,
-    headers::{self, Session},
-    idempotency::Keyed,
+    conditions, expiry, headers,
+    idempotency::{Keyed, complete},
     parameters::{self, invalid},
-    problem::{Handled, INVALID_HEADER, LIMIT_REACHED, Problem, WRONG_OPERATION},
-    state::{Connection, Service},
+    problem::{Handled, LIMIT_REACHED, Problem, WRONG_OPERATION, invalid_header},
+    state::Connection,
     write_headers,
 };
 
@@ -37,8 +36,8 @@ enum Shown {
     Binary { base64: String },
 }
 
-pub(super) async fn run<S: Service>(
-    connection: &Rc<Connection<S>>,
+pub(super) async fn run(
+    connection: &Rc<Connection>,
     bucket: Bucket,
     key: Key,
     head: Parts,
@@ -49,17 +48,13 @@ pub(super) async fn run<S: Service>(
     change::refuse_meta(&head.headers)?;
     write_headers::require_length(&head)?;
     let token = headers::context(&head.headers)?;
-    let (session, keyed) = (Session::of(&head.headers)?, Keyed::of(&head));
+    let (session, keyed) = (headers::session(&head.headers)?, Keyed::of(&head));
     drop(head);
-    let server = &connection.server;
-    let (document, _held) = body.read(MAX_BODY_BYTES, &server.gate).await?;
-    let idempotency = match keyed {
-        Some(keyed) => keyed.complete(connection, (&bucket, key.as_bytes()), &document).await?,
-        None => None,
-    };
-    let declared = buckets::declared(connection, &bucket).await?;
-    let longest = server.limits.max_value_bytes;
-    let contents = match declared.map(|view| view.config.conflicts) {
+    let (document, _held) = body.read(MAX_BODY_BYTES, connection.gate()).await?;
+    let idempotency = complete(keyed, connection, (&bucket, key.as_bytes()), &document).await?;
+    let declared = connection.declared(&bucket).await?;
+    let longest = connection.max_value_bytes();
+    let contents = match declared.map(|config| config.conflicts) {
         Some(ConflictPolicy::Counter) => parts(&document, provenance)?,
         _ if provenance == Provenance::Copied => return Err(invalid("lineage", "only counters have one")),
         Some(ConflictPolicy::Set) => elements(&document, longest)?,
@@ -90,9 +85,8 @@ fn expected_etag(headers: &HeaderMap) -> Result<Option<u128>, Problem> {
         WriteCondition::Node(Some(Condition::Absent)) => Ok(None),
         WriteCondition::Node(Some(Condition::Match(etags))) if etags.len() == 1 => Ok(Some(etags[0])),
         _ => {
-            let detail =
-                "if-match: op=replace needs the one ETag that you have read, or If-None-Match: *; nothing was written";
-            Err(INVALID_HEADER.because(detail).fact("header", "if-match"))
+            let why = "op=replace needs the one ETag that you have read, or If-None-Match: *; nothing was written";
+            Err(invalid_header("if-match", why))
         }
     }
 }

@@ -5,14 +5,14 @@ use std::rc::Rc;
 use annulus_api as api;
 use annulus_coordinator::Request;
 use http::{StatusCode, request::Parts};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use super::{admin::respond, buckets::accept_json};
+use super::{admin::respond, buckets::object};
 use crate::{
     body::RequestBody,
     parameters,
     problem::{Handled, INVALID_JSON, Problem, UNKNOWN_PARAMETER},
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The members of a change.
@@ -32,26 +32,20 @@ const MEMBERS: [&str; 12] = [
 ];
 
 /// `POST /v1/cluster/plan`.
-pub(crate) async fn plan<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+pub(crate) async fn plan(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     let spec = read(connection, &head, body).await?;
     respond(StatusCode::OK, connection.ask(Request::PlanRing(spec)).await?)
 }
 
 /// `POST /v1/cluster/changes`.
-pub(crate) async fn begin<S: Service>(connection: &Rc<Connection<S>>, head: Parts, body: RequestBody) -> Handled {
+pub(crate) async fn begin(connection: &Rc<Connection>, head: Parts, body: RequestBody) -> Handled {
     let spec = read(connection, &head, body).await?;
     respond(StatusCode::ACCEPTED, connection.ask(Request::ChangeRing(spec)).await?)
 }
 
-async fn read<S: Service>(
-    connection: &Rc<Connection<S>>,
-    head: &Parts,
-    body: RequestBody,
-) -> Result<api::RingChange, Problem> {
+async fn read(connection: &Rc<Connection>, head: &Parts, body: RequestBody) -> Result<api::RingChange, Problem> {
     parameters::none(head.uri.query())?;
-    accept_json(&head.headers)?;
-    let members: Map<String, Value> = serde_json::from_slice(&connection.read_document(body).await?)
-        .map_err(|error| INVALID_JSON.because(format!("the body must be a JSON object: {error}")))?;
+    let members = object(&body.document(connection, head).await?)?;
     if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&name.as_str())) {
         let detail = format!(
             "a change has no member {name:?}; the members are {}",

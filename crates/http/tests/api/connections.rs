@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use annulus_http::Limits;
+use annulus_gateway::GateLimits;
+use annulus_http::{Limits, Sites};
 
-use crate::support::{Server, test, test_with};
+use crate::support::{Server, test, test_with, test_with_both, test_within};
 
 /// Limits with timeouts that are short enough to wait for in a test.
 fn short() -> Limits {
@@ -184,10 +185,10 @@ fn drain_closes_idle_connections_and_finishes_requests() {
 
 #[test]
 fn requests_above_the_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_inflight_requests: 1,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut busy = server.connect().await;
@@ -244,10 +245,10 @@ fn a_refused_client_that_has_left_takes_up_no_connection() {
 
 #[test]
 fn bodies_above_the_memory_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_inflight_bytes: 1000,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut half = server.connect().await;
@@ -269,10 +270,10 @@ fn bodies_above_the_memory_limit_are_refused() {
 
 #[test]
 fn connections_above_the_limit_are_refused() {
-    test_with(
-        Limits {
+    test_within(
+        GateLimits {
             max_connections: 1,
-            ..Limits::default()
+            ..GateLimits::default()
         },
         async |server| {
             let mut first = server.connect().await;
@@ -284,6 +285,37 @@ fn connections_above_the_limit_are_refused() {
             assert_eq!(first.response("GET").await.status, 200);
         },
     );
+}
+
+#[test]
+fn a_browser_above_the_limit_of_connections_is_told_to_come_back() {
+    let limits = Limits {
+        sites: Sites::new([], ["https://shop.example"]).expect("a valid origin"),
+        ..Limits::default()
+    };
+    let gate = GateLimits {
+        max_connections: 1,
+        ..GateLimits::default()
+    };
+    test_with_both(limits, gate, async |server| {
+        let mut first = server.connect().await;
+        first.request("GET /health", b"").await;
+        first.response("GET").await;
+        let head = "GET /v1/changes/b?mode=stream\naccept: text/event-stream\norigin: https://shop.example";
+        let events = server.ask(head, b"").await;
+        assert_eq!(
+            (events.status, events.header("content-type")),
+            (200, Some("text/event-stream"))
+        );
+        assert_eq!(
+            events.header("access-control-allow-origin"),
+            Some("https://shop.example")
+        );
+        assert_eq!(events.header("connection"), Some("close"));
+        assert!(events.text().contains("retry: 1000") && events.text().contains("too-many-connections"));
+        server.get("/v1/changes/b").await.problem(503, "too-many-connections");
+        assert!(server.node.requests.borrow().is_empty());
+    });
 }
 
 #[test]
@@ -331,12 +363,12 @@ fn disconnected_client_leaves_nothing_behind() {
 #[test]
 fn a_client_that_does_not_read_a_large_value_delays_other_reads_only_for_a_moment() {
     const BYTES: usize = 16 << 20;
-    let limits = Limits {
+    let gate = GateLimits {
         max_value_bytes: BYTES,
         max_inflight_bytes: BYTES,
-        ..Limits::default()
+        ..GateLimits::default()
     };
-    test_with(limits, async |server| {
+    test_within(gate, async |server| {
         assert_eq!(server.ask("PUT /v1/kv/b/k", &vec![0; BYTES]).await.status, 204);
         let mut slow = server.connect().await;
         slow.request("GET /v1/kv/b/k", b"").await;
@@ -346,5 +378,31 @@ fn a_client_that_does_not_read_a_large_value_delays_other_reads_only_for_a_momen
             .await
             .problem(429, "overloaded");
         assert_eq!(server.get("/v1/kv/b/other").await.status, 404);
+    });
+}
+
+#[test]
+fn clients_that_do_not_read_lose_their_connections_once_others_need_the_memory() {
+    const BYTES: usize = 16 << 20;
+    let gate = GateLimits {
+        max_value_bytes: BYTES,
+        max_inflight_bytes: BYTES,
+        ..GateLimits::default()
+    };
+    test_within(gate, async |server| {
+        assert_eq!(server.put("/v1/kv/b/huge", &vec![0; BYTES]).await.status, 204);
+        assert_eq!(server.put("/v1/kv/b/large", &[0; 20_000]).await.status, 204);
+        let mut stalled = [server.connect().await, server.connect().await];
+        for client in &mut stalled {
+            client.request("GET /v1/kv/b/huge", b"").await;
+            assert_eq!(client.head("GET").await.status, 200);
+        }
+        let read = async {
+            while server.get("/v1/kv/b/large").await.status != 200 {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let before_their_timeout = Limits::default().request_timeout / 3;
+        assert!(tokio::time::timeout(before_their_timeout, read).await.is_ok());
     });
 }

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use annulus_causality::Provenance;
-use annulus_coordinator::{self as coordinator, Action, Condition, KeyRequest, Mode, NewValue, Operation, Options};
+use annulus_coordinator::{
+    self as coordinator, Action, Condition, Failure, KeyRequest, Mode, NewValue, Operation, Options,
+};
+use annulus_gateway::{Expiry, Past};
 use annulus_ring::{Bucket, Key, MAX_KEY_BYTES};
 use base64::{
     Engine as _,
@@ -15,15 +18,11 @@ use serde_json::{Value, value::RawValue};
 
 use crate::{
     conditions::{self, Tags},
-    expiry::{Expiry, Past},
-    headers,
+    expiry, headers,
     parameters::{self, invalid},
-    problem::{
-        INVALID_BUCKET, INVALID_JSON, INVALID_KEY, INVALID_PARAMETER, Problem, UNSUPPORTED_CONTENT_TYPE,
-        VALUE_TOO_LARGE,
-    },
+    problem::{INVALID_JSON, INVALID_KEY, INVALID_PARAMETER, Problem, UNSUPPORTED_CONTENT_TYPE, VALUE_TOO_LARGE},
     routes::{buckets, change},
-    target::refuse_dots,
+    target::{bucket_named, refuse_dots},
 };
 
 /// Accepts base64 with and without padding, because encoders differ.
@@ -105,7 +104,7 @@ fn present<'de: 'l, 'l, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 }
 
 /// Parses a line into a request to the node. Also returns its refusal, if its time of expiry has passed.
-pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, Option<Problem>), Problem> {
+pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, Option<Failure>), Problem> {
     let line = Line::parse(line)?;
     let late = line.late()?;
     Ok((request(line, max_value_bytes)?, late))
@@ -115,7 +114,7 @@ pub(super) fn parse(line: &[u8], max_value_bytes: usize) -> Result<(KeyRequest, 
 pub(super) fn parse_atomic(
     line: &[u8],
     max_value_bytes: usize,
-) -> Result<(Bucket, coordinator::Line, Option<Problem>), Problem> {
+) -> Result<(Bucket, coordinator::Line, Option<Failure>), Problem> {
     let mut line = Line::parse(line)?;
     if line.timeout.is_some() {
         return Err(invalid(
@@ -151,11 +150,7 @@ pub(super) fn parse_atomic(
 }
 
 fn request(line: Line<'_>, max_value_bytes: usize) -> Result<KeyRequest, Problem> {
-    let bucket = Bucket::parse(&line.bucket).map_err(|error| {
-        INVALID_BUCKET
-            .because(error.to_string())
-            .fact("bucket", line.bucket.as_str())
-    })?;
+    let bucket = bucket_named(&line.bucket)?;
     if !matches!(line.op, Op::Get | Op::Delete) {
         refuse_dots(&bucket)?;
     }
@@ -225,19 +220,17 @@ impl Line<'_> {
                 .map(|sloppy| if sloppy { Mode::Sloppy } else { Mode::Strict }),
             durability: self.durability.as_deref().map(parameters::durability).transpose()?,
             timeout: self.timeout.as_deref().map(parameters::timeout).transpose()?,
-            ttl: None,
-            expires: None,
-            is_stale: false,
+            ..Options::default()
         };
-        Ok(self.expiry()?.map_or(options, |expiry| expiry.add_anyway(options)))
+        Ok(self.expiry()?.map_or(options, |expiry| expiry.add_to(options)))
     }
 
     fn expiry(&self) -> Result<Option<Expiry>, Problem> {
-        Expiry::parse(self.ttl.as_deref(), self.expires.as_deref())
+        expiry::parse(self.ttl.as_deref(), self.expires.as_deref())
     }
 
     /// The refusal of a time of expiry that has passed.
-    fn late(&self) -> Result<Option<Problem>, Problem> {
+    fn late(&self) -> Result<Option<Failure>, Problem> {
         let Some(expiry) = self.expiry()? else {
             return Ok(None);
         };
@@ -291,7 +284,7 @@ impl Line<'_> {
         let asked = change::Asked {
             provenance: Provenance::Chosen,
             op,
-            by: by.map(|by| by.to_string().into()),
+            by: by.map(|by| by.to_string()),
             to: None,
             field,
             value,
@@ -312,9 +305,7 @@ impl Line<'_> {
             ("expires", self.expires.is_some()),
         ];
         match present.into_iter().find(|(_, present)| *present) {
-            Some((name, _)) => Err(INVALID_PARAMETER
-                .because(format!("{name}: a {op} has no value"))
-                .fact("parameter", name)),
+            Some((name, _)) => Err(invalid(name, &format!("a {op} has no value"))),
             None => Ok(()),
         }
     }

@@ -14,11 +14,10 @@ use tokio::sync::oneshot;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::{
-    idempotency::Keyed,
+    idempotency::{Keyed, complete},
     limits::MAX_KEYED_TAGS,
     problem::{EARLIER_LINE_FAILED, LIMIT_REACHED, Problem},
-    routes::buckets,
-    state::{Connection, Service},
+    state::Connection,
 };
 
 /// The lines of one batch that write.
@@ -80,9 +79,9 @@ impl Turns {
 
 impl Turn {
     /// Waits until the line may begin. Returns what lets the node recognise its retries. Only a strong bucket refuses a line.
-    pub(super) async fn begin<S: Service>(
+    pub(super) async fn begin(
         &mut self,
-        connection: &Rc<Connection<S>>,
+        connection: &Rc<Connection>,
         bucket: &Bucket,
     ) -> Result<Option<Box<Idempotency>>, Problem> {
         let refusal = match &mut self.after {
@@ -96,12 +95,12 @@ impl Turn {
             }
         };
         if let Some(refusal) = refusal
-            && buckets::is_strong(connection, bucket).await?
+            && connection.is_strong(bucket).await?
         {
             return Err(refusal.outcome(Outcome::None));
         }
         let line = std::mem::take(&mut self.line);
-        self.keyed.clone().complete(connection, (bucket, b""), &line).await
+        complete(Some(Box::new(self.keyed.clone())), connection, (bucket, b""), &line).await
     }
 
     /// Lets the next line of the tag begin, if a strong bucket remembers this result.

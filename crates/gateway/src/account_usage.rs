@@ -13,6 +13,8 @@ use std::{
 use annulus_coordinator::{AccountLimits, AccountName};
 use annulus_metrics::Text;
 
+use crate::Refusal;
+
 /// The use of all accounts that have sent a request to this node.
 #[derive(Debug, Default)]
 pub(crate) struct AccountUsages {
@@ -51,6 +53,18 @@ pub(crate) struct Reached {
     pub(crate) wait: Duration,
 }
 
+impl Reached {
+    pub(crate) fn refusal(self, name: &AccountName) -> Refusal {
+        let (Reached { what, limit, wait }, name) = (self, name.clone());
+        Refusal::AccountLimit {
+            name,
+            limit,
+            what,
+            wait,
+        }
+    }
+}
+
 /// Counts a connection for an account, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit(pub(crate) Arc<AccountUsage>);
@@ -86,28 +100,17 @@ impl AccountUsages {
     pub(crate) fn render(&self) -> String {
         let accounts = lock(&self.accounts);
         let mut text = Text::default();
-        type Count = fn(&AccountUsage) -> &AtomicU64;
-        let counters: [(&str, &str, Count); 3] = [
-            ("account_requests_total", "Requests of an account.", |usage| {
-                &usage.requests
-            }),
-            (
-                "account_bytes_total",
-                "Bytes received from and sent to an account.",
-                |usage| &usage.bytes,
-            ),
-            (
-                "account_limited_total",
-                "Requests that the limits of an account have refused or delayed.",
-                |usage| &usage.limited,
-            ),
-        ];
-        for (name, help, count) in counters {
+        let mut counter = |name, help, count: fn(&AccountUsage) -> &AtomicU64| {
             let mut samples = text.counter(name, help);
             for (account, usage) in &*accounts {
                 samples.labelled(&[("account", account.as_str())], count(usage).load(Relaxed));
             }
-        }
+        };
+        counter("account_requests_total", "Requests of an account.", |of| &of.requests);
+        let help = "Bytes received from and sent to an account.";
+        counter("account_bytes_total", help, |of| &of.bytes);
+        let help = "Requests that the limits of an account have refused or delayed.";
+        counter("account_limited_total", help, |of| &of.limited);
         let mut samples = text.gauge("account_connections", "Open connections of an account.");
         for (account, usage) in &*accounts {
             samples.labelled(&[("account", account.as_str())], usage.connections.load(Relaxed));
@@ -131,6 +134,10 @@ impl AccountUsage {
                 bytes: 0.0,
             }),
         })
+    }
+
+    pub(crate) fn is_of(&self, name: &AccountName) -> bool {
+        self.name == *name
     }
 
     /// Counts bytes after they were transferred. Only later requests wait for them.
@@ -172,10 +179,6 @@ impl Debts {
 }
 
 impl ConnectionPermit {
-    pub(crate) fn is_of(&self, name: &AccountName) -> bool {
-        self.0.name == *name
-    }
-
     /// Fails if the account has too many connections. Its limit may have been lowered.
     pub(crate) fn check(&self, limits: AccountLimits) -> Result<(), Reached> {
         match limits.connections {
