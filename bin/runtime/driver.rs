@@ -115,6 +115,7 @@ impl Driver<'_> {
             if disk_checked_at.is_none_or(|at| now >= at + DISK_CHECK_INTERVAL) {
                 disk_checked_at = Some(now);
                 inputs.extend(self.check_disk());
+                inputs.extend(self.clients.left());
                 let measures = self
                     .meter
                     .read(&self.connections.security, self.counters.set_aside.get() > 0);

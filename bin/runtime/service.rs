@@ -3,6 +3,7 @@
 //! Clients may be served on another thread than the node. The two share only the [`RequestQueue`].
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ struct Waiting {
     /// When it ends without the node. Only requests about keys have a timeout.
     ends_at: Option<Instant>,
     /// Counts the request as one in progress until it is answered. `None` if it waits for something to happen.
-    _admitted: Option<Admitted>,
+    admitted: Option<Admitted>,
 }
 
 impl Waiting {
@@ -172,6 +173,16 @@ impl Clients {
         }
     }
 
+    /// Tells the node which clients no longer wait for something to happen, if there are any.
+    pub(crate) fn left(&self) -> Option<Input> {
+        let taken = self.queue.taken();
+        let left = taken
+            .iter()
+            .filter(|(_, waiting)| waiting.admitted.is_none() && waiting.answer.is_closed());
+        let left: BTreeSet<ClientId> = left.map(|(id, _)| ClientId(*id)).collect();
+        (!left.is_empty()).then_some(Input::ClientsLeft(left))
+    }
+
     /// Gives the node's answer to the client, if it still waits.
     pub(crate) fn answer(&self, ClientId(id): ClientId, reply: Reply) {
         if let Some(waiting) = self.queue.taken().remove(&id) {
@@ -258,7 +269,7 @@ impl Service {
             answer,
             writes: policy.writes,
             ends_at: timeout.and_then(|timeout| Instant::now().checked_add(timeout + GRACE)),
-            _admitted: admitted.flatten(),
+            admitted: admitted.flatten(),
         };
         // The driver takes all requests when it wakes up, so only the first must wake it.
         if requests.is_empty() {
@@ -389,10 +400,13 @@ mod tests {
         let in_progress = |wait| {
             let _answered = service.queue(changes(wait));
             let requests = clients.queue.requests();
-            requests.as_ref().unwrap().last().unwrap().1._admitted.is_some()
+            requests.as_ref().unwrap().last().unwrap().1.admitted.is_some()
         };
         assert!(in_progress(Duration::ZERO));
         assert!(!in_progress(Duration::from_secs(10)));
+        let _stays = service.queue(changes(Duration::from_secs(10)));
+        clients.take(&mut Vec::new());
+        assert!(matches!(clients.left(), Some(Input::ClientsLeft(left)) if left == [ClientId(1)].into()));
     }
 
     #[test]

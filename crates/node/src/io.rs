@@ -1,5 +1,6 @@
 //! The inputs and effects of a node.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_coordinator::{Load, Reply, Request, SourceAnswer, SourceCredentials, SourceRequest};
@@ -35,6 +36,8 @@ pub enum Input {
         /// The request.
         request: Request,
     },
+    /// The clients of these requests have left. Those that only wait for changes may be answered now.
+    ClientsLeft(BTreeSet<ClientId>),
     /// A message arrived from a peer.
     Message {
         /// The peer, as identified by the handshake.

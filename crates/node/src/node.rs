@@ -176,6 +176,10 @@ impl Node {
         let (plane, control) = &mut self.control_plane();
         match input {
             Input::Client { id, request } => self.on_client(id, request, arrived),
+            Input::ClientsLeft(left) => {
+                let (data, cx) = &mut control.data_path();
+                data.end_pages_of(cx, &left);
+            }
             Input::Message { from, message } => self.on_message(from, message),
             Input::Heartbeat { from, heartbeat } => plane.on_heartbeat(control, from, heartbeat),
             Input::ConnectionUp { hello } => plane.on_connection_up(control, &hello),

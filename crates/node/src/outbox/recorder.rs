@@ -128,6 +128,7 @@ impl Outbox {
             Input::Synced { batch } => self.record(EventKind::Sync, "done", *batch, 0),
             // If these change anything, the node logs it.
             Input::Heartbeat { .. }
+            | Input::ClientsLeft(_)
             | Input::Unreached { .. }
             | Input::DuplicateName { .. }
             | Input::StorageFailed { .. }

@@ -9,7 +9,7 @@ use annulus_coordinator::{
     Answer, BucketSpec, ChangesPage, ChangesRequest, Event, Failure, KeyEvent, KeyState, Level, Options, Part, Removal,
     Request, Since, Values,
 };
-use annulus_node::Input;
+use annulus_node::{ClientId, Input};
 use annulus_protocol::{Message, Refusal};
 use annulus_ring::NodeId;
 
@@ -308,6 +308,32 @@ fn a_waiting_reader_gets_the_first_change_at_once() {
         panic!("an empty page")
     };
     assert!(page.events.is_empty());
+}
+
+#[test]
+fn a_request_stops_waiting_at_its_sources_when_its_last_client_has_left() {
+    let (mut world, n1) = (World::formed(5), id("n1"));
+    let reader = Reader::starting(&mut world, n1, Since::Now);
+    let waiting = Request::Changes(ChangesRequest {
+        wait: MINUTE,
+        ..request(Since::Token(reader.token.unwrap()))
+    });
+    let clients = [(); 2].map(|()| world.send(n1, waiting.clone()));
+    let mut waiting_after = |left: &[u64]| {
+        world.input(n1, Input::ClientsLeft(left.iter().copied().map(ClientId).collect()));
+        world.advance(SECOND);
+        let nodes = (1..=5).map(|number| world.node(id(&format!("n{number}"))).usage().waiting_feeds);
+        nodes.sum::<usize>()
+    };
+    let sources = waiting_after(&[]);
+    assert!(sources > 1);
+    assert_eq!(
+        waiting_after(&clients[..1]),
+        sources,
+        "the other client shares the page"
+    );
+    assert_eq!(waiting_after(&clients), 0);
+    assert!(clients.iter().all(|client| world.reply(*client).is_some()));
 }
 
 #[test]

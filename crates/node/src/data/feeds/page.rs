@@ -24,9 +24,10 @@ use crate::data::feeds::sources::{Gaps, Sources, choose_sources, lacks_successor
 use crate::data::request::Behaviour;
 use crate::data::store::Store;
 use crate::data::{Context, DataPath};
+use crate::io::ClientId;
 use crate::outbox::Outbox;
 use crate::requester::{Requester, TaskId};
-use crate::task::{Task, timed_out};
+use crate::task::{Task, timed_out, work_of};
 
 /// Pause before other sources are chosen, if none can serve the page now.
 const RETRY: Duration = Duration::from_millis(50);
@@ -321,6 +322,23 @@ impl DataPath {
         task.work.unheard.clear();
         task.id = self.requests.begin_task(outbox, task.requester, "pause");
         self.keep_page(at, task);
+    }
+
+    /// Ends the pages for which only these clients wait, so that their sources have room for others.
+    pub(crate) fn end_pages_of(&mut self, cx: &mut Context<'_>, left: &BTreeSet<ClientId>) {
+        let has_left = |requester: &Requester| matches!(requester, Requester::Client(id, _) if left.contains(id));
+        let is_abandoned = |task: &dyn Behaviour| {
+            task.waiter().as_ref().is_some_and(has_left)
+                && work_of::<ChangesWork>(task).is_some_and(|work| work.also.iter().all(|(other, _)| has_left(other)))
+        };
+        let abandoned: Vec<TaskId> = self.requests.tasks.matching(|task| is_abandoned(task)).collect();
+        for id in abandoned {
+            if let Some(task) = self.requests.tasks.take::<ChangesWork>(id) {
+                self.feeds.pages.remove(&task.work.request);
+                self.hurry(cx.cluster, cx.outbox, id, task.work.awaited());
+                self.end_page(cx, *task, Err(unavailable("the client has left")));
+            }
+        }
     }
 
     /// Asks these sources to answer now, even if they have no change.

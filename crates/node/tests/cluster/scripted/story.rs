@@ -96,6 +96,7 @@ impl Story {
             Input::DuplicateName { address } => (format!("{name} hears of another {name} at {address}"), true),
             Input::FreeSpace { bytes } => (format!("{name} has {bytes} bytes free"), true),
             Input::Fetched { .. } => unreachable!("a script has all records in memory"),
+            Input::ClientsLeft(_) => (format!("clients of {name} have left"), true),
             Input::Measured(_) => (format!("{name} is measured"), false),
         }
     }
