@@ -61,6 +61,28 @@ fn members_that_swap_their_addresses_find_each_other() {
     });
 }
 
+/// The others still dial its old address, as they do until DNS has the new one.
+#[test]
+fn a_node_that_the_others_have_not_found_yet_is_not_ready() {
+    let mut cluster = Cluster::start(3);
+    let (old, host) = (cluster.flag(2, "--peer"), cluster.host().to_owned());
+    cluster.kill(2);
+    cluster.set_flag(2, "--peer", &format!("{host}:{}", free_ports(&host, 1)[0]));
+    cluster.add_flag(2, "--advertise-peer", &old);
+    cluster.launch(2);
+    let ready = || cluster.try_request(2, "GET", "/ready", &[], b"").ok();
+    eventually("the node no longer waits for the others", || {
+        ready().is_some_and(|ready| {
+            !["has just started", "opening"]
+                .iter()
+                .any(|why| ready.text().contains(why))
+        })
+    });
+    let ready = cluster.get(2, "/ready");
+    assert_eq!(ready.status, 503, "{}", ready.text());
+    assert!(ready.text().contains("--advertise-peer"), "{}", ready.text());
+}
+
 /// n3 has moved and advertises the address of n2, so nobody else knows where it is.
 #[test]
 fn a_wrong_advertised_address_is_reported_with_what_answers_there() {

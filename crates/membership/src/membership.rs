@@ -456,6 +456,12 @@ impl Membership {
         }
     }
 
+    /// Whether this node has connected to a member of the ring, but none has sent it gossip. They probably dial another address.
+    pub fn is_not_found_yet(&self) -> bool {
+        let mut members = self.ring.iter().filter_map(|id| self.peers.get(id));
+        members.clone().all(|peer| peer.advertised.is_none()) && members.any(|peer| peer.connection == Connection::Up)
+    }
+
     /// All members including this node, sorted by name. Without a cluster, these are all known nodes.
     pub fn members(&self) -> Vec<MemberState<'_>> {
         let mut members: Vec<_> = self

@@ -52,6 +52,10 @@ impl Store {
         self.readiness(cluster)?;
         let alone = cluster.membership().alone_for(cluster.now());
         let needs_others = cluster.topology().is_some_and(|topology| topology.ring().copies() > 1);
+        if needs_others && cluster.membership().is_not_found_yet() {
+            let reason = "no other member has connected to it yet; if that lasts, check its --advertise-peer and the DNS name in it";
+            return Err(Failure::NotReady { reason: reason.into() });
+        }
         if !needs_others || cluster.ring.member_count() < 3 || alone < cluster.settings().heartbeat * ALONE_HEARTBEATS {
             return Ok(());
         }
