@@ -103,7 +103,7 @@ impl Nodes {
     }
 }
 
-fn warn_of_unreached(operation: &str, nodes: &[String]) {
+pub(crate) fn warn_of_unreached(operation: &str, nodes: &[String]) {
     let names = nodes.join(", ");
     eprintln!(
         "warning: {operation}: not confirmed by {names}; a node that runs but is cut off uses the old settings until it reaches the others"

@@ -39,7 +39,9 @@ pub(super) enum Needs {
 impl Source {
     pub(super) async fn of(follower: &Client, link: &Link, credentials: &Credentials) -> Result<Source, Failure> {
         // This cluster's credentials in the environment must not go to the other one.
-        let builder = Client::builder().only_credentials(None, None);
+        let builder = Client::builder()
+            .only_credentials(None, None)
+            .on_unreached(crate::target::warn_of_unreached);
         let builder = match &credentials.source_certificate {
             Some(path) => builder.certificate(path),
             None if link.from.iter().any(|url| url.starts_with("https:")) => {
