@@ -30,7 +30,7 @@ use super::files::Files;
 use super::outbox::send;
 use super::repeats::Repeats;
 use super::trust::{self, Untrusted};
-use super::waiting_room::{MAX_HANDSHAKES, Place, WaitingRoom};
+use super::waiting_room::{MAX_HANDSHAKES, Seat, WaitingRoom};
 
 /// Pause after the system failed to accept a connection, for example because it has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -144,7 +144,7 @@ impl Acceptor {
         }
     }
 
-    async fn serve(self: Rc<Self>, socket: TcpStream, address: SocketAddr, place: Place) {
+    async fn serve(self: Rc<Self>, socket: TcpStream, address: SocketAddr, place: Seat) {
         prepare(&socket);
         let mut presented = None;
         let error = match self.open_and_run(socket, address, place, &mut presented).await {
@@ -175,7 +175,7 @@ impl Acceptor {
         &self,
         socket: TcpStream,
         address: SocketAddr,
-        place: Place,
+        place: Seat,
         presented: &mut Option<Presented>,
     ) -> Result<(), PeerError> {
         let security = &self.connections.security;

@@ -12,13 +12,13 @@ use tokio::sync::oneshot;
 pub(super) const MAX_HANDSHAKES: usize = 256;
 
 /// Resolves when the connection must make room for another one. Drop it when the handshake is over.
-pub(super) type Place = oneshot::Receiver<()>;
+pub(super) type Seat = oneshot::Receiver<()>;
 
 #[derive(Debug, Default)]
 pub(super) struct WaitingRoom(RefCell<BTreeMap<IpAddr, VecDeque<oneshot::Sender<()>>>>);
 
 impl WaitingRoom {
-    pub(super) fn enter(&self, from: IpAddr) -> Place {
+    pub(super) fn enter(&self, from: IpAddr) -> Seat {
         let mut waiting = self.0.borrow_mut();
         waiting.retain(|_, places| {
             places.retain(|place| !place.is_closed());
@@ -43,9 +43,9 @@ mod tests {
     #[test]
     fn a_flood_from_one_address_takes_no_place_from_another() {
         let room = WaitingRoom::default();
-        let has_place = |place: &mut Place| place.try_recv() == Err(TryRecvError::Empty);
+        let has_place = |place: &mut Seat| place.try_recv() == Err(TryRecvError::Empty);
         let mut early = room.enter([10, 0, 0, 1].into());
-        let mut flood: Vec<Place> = (0..1000).map(|_| room.enter([10, 0, 0, 9].into())).collect();
+        let mut flood: Vec<Seat> = (0..1000).map(|_| room.enter([10, 0, 0, 9].into())).collect();
         let mut late = room.enter([10, 0, 0, 2].into());
         assert!(has_place(&mut early) && has_place(&mut late));
         assert_eq!(

@@ -19,7 +19,7 @@ export interface LockOptions {
 }
 
 /** The key of a lock. */
-export interface Place {
+export interface LockKey {
   cluster: Cluster;
   bucket: string;
   key: Key;
@@ -47,7 +47,7 @@ const CHANGED = "its key was changed or deleted";
  * Its `ttl` counts from when the request was first sent, because a node may have done it at once and answered late.
  */
 export class Lock implements AsyncDisposable {
-  readonly #place: Place;
+  readonly #place: LockKey;
   readonly #ttl: number;
   /** The value of the key. It tells whether a write with an unknown outcome was done. */
   readonly #holder = randomId();
@@ -61,13 +61,13 @@ export class Lock implements AsyncDisposable {
   #etag = "";
   #sentAt = Number.NEGATIVE_INFINITY;
 
-  private constructor(place: Place, ttl: number) {
+  private constructor(place: LockKey, ttl: number) {
     this.#place = place;
     this.#ttl = ttl;
   }
 
   /** Use `Bucket.lock`. */
-  static async acquire(place: Place, options: LockOptions): Promise<Lock> {
+  static async acquire(place: LockKey, options: LockOptions): Promise<Lock> {
     checkNames(options, ["ttl", "timeout", "signal"]);
     const { ttl, timeout = Number.POSITIVE_INFINITY, signal } = options;
     const lock = new Lock(place, milliseconds(ttl));

@@ -130,7 +130,7 @@ impl Client {
         let mut client = self.clone();
         // A session sends one request at a time, so renewals would wait for others.
         client.scope.session = None;
-        let place = Place {
+        let place = LockKey {
             client,
             path: path::key(KEYS, bucket, key.as_ref()).map_err(|why| Error::invalid(&operation, why))?,
             bucket: bucket.to_owned(),
@@ -152,7 +152,7 @@ impl Client {
 }
 
 /// The key of a lock.
-struct Place {
+struct LockKey {
     client: Client,
     operation: String,
     bucket: String,
@@ -172,7 +172,7 @@ struct Claim {
     sent: Instant,
 }
 
-impl Place {
+impl LockKey {
     async fn acquire(&self, end: Option<Instant>) -> Result<Claim, Error> {
         let is_over = || end.is_some_and(|end| Instant::now() >= end);
         let mut unknown = Vec::new();

@@ -26,11 +26,11 @@ struct Line {
 pub(crate) struct Turn<'a> {
     // Dropped first, so that the line is still there for the next update.
     _guard: Option<OwnedMutexGuard<()>>,
-    _place: Option<Place<'a>>,
+    _place: Option<Waiter<'a>>,
 }
 
 /// A place in the line of a key.
-struct Place<'a> {
+struct Waiter<'a> {
     turns: &'a Turns,
     path: String,
 }
@@ -50,7 +50,7 @@ impl Turns {
             line.updates += 1;
             Arc::clone(&line.turn)
         };
-        let place = Place { turns: self, path };
+        let place = Waiter { turns: self, path };
         let guard = tokio::time::timeout_at(end.into(), turn.lock_owned()).await.ok()?;
         Some(Turn {
             _guard: Some(guard),
@@ -63,7 +63,7 @@ impl Turns {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut lines = self.turns.lines();
         if let Some(line) = lines.get_mut(&self.path) {

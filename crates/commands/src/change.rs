@@ -9,7 +9,7 @@ use annulus_client::{Change, Context, Written};
 use super::{
     failure::Failure,
     put::{acknowledge, lifetime},
-    target::{Place, Target, WriteOptions},
+    target::{KeyArguments, Target, WriteOptions},
 };
 
 // Not a doc comment: clap would show it instead of the command's description.
@@ -18,7 +18,7 @@ pub(crate) enum Counter {
     /// Add a number to a counter. After an error, look at the counter first: a repeated command may count twice
     Increment {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         /// The number to add; a negative one subtracts
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
@@ -31,7 +31,7 @@ pub(crate) enum Counter {
     /// Give a counter a value. Concurrent increments are added to it, and the command can be repeated
     Reset {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         /// The new value
         #[arg(default_value_t = 0, allow_negative_numbers = true)]
         to: i128,
@@ -47,7 +47,7 @@ pub(crate) enum Set {
     /// Add an element to a set
     Add {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         element: OsString,
         #[command(flatten)]
         rest: Rest,
@@ -55,7 +55,7 @@ pub(crate) enum Set {
     /// Remove an element from a set
     Remove {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         element: OsString,
         #[command(flatten)]
         rest: Rest,
@@ -67,7 +67,7 @@ pub(crate) enum Map {
     /// Set a field of a map
     Set {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         field: String,
         value: OsString,
         #[command(flatten)]
@@ -76,7 +76,7 @@ pub(crate) enum Map {
     /// Remove a field from a map
     Unset {
         #[command(flatten)]
-        place: Place,
+        place: KeyArguments,
         field: String,
         #[command(flatten)]
         rest: Rest,
@@ -111,7 +111,7 @@ impl Counter {
         }
     }
 
-    async fn increment(place: Place, by: i64, ttl: Option<Duration>, rest: Rest) -> Result<(), Failure> {
+    async fn increment(place: KeyArguments, by: i64, ttl: Option<Duration>, rest: Rest) -> Result<(), Failure> {
         let done = format!("added {by} to {}", place.shown());
         if ttl.is_none() {
             return rest.send(&place, &Change::Increment(by), &done).await;
@@ -164,7 +164,7 @@ impl Map {
 }
 
 impl Rest {
-    async fn send(self, place: &Place, change: &Change, done: &str) -> Result<(), Failure> {
+    async fn send(self, place: &KeyArguments, change: &Change, done: &str) -> Result<(), Failure> {
         let context = self.context.as_deref().map(Context::new);
         let client = self.target.client()?;
         let options = self.options.options();

@@ -3,14 +3,14 @@
 use super::{
     failure::Failure,
     put::{Guard, acknowledge},
-    target::{Place, Target, WriteOptions},
+    target::{KeyArguments, Target, WriteOptions},
     waterfall::Waterfall,
 };
 
 #[derive(clap::Args)]
 pub(crate) struct Delete {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     #[command(flatten)]
     guard: Guard,
     #[command(flatten)]

@@ -6,7 +6,7 @@ use super::{
     failure::Failure,
     output,
     table::Table,
-    target::{Place, Target},
+    target::{KeyArguments, Target},
 };
 
 /// The table has only the latest versions of each owner. A set has one for each element.
@@ -15,7 +15,7 @@ const SHOWN_VERSIONS: usize = 10;
 #[derive(clap::Args)]
 pub(crate) struct Explain {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     #[command(flatten)]
     target: Target,
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{
     failure::Failure,
     output,
-    target::{Place, ReadOptions, Target},
+    target::{KeyArguments, ReadOptions, Target},
     waterfall::Waterfall,
 };
 use crate::files;
@@ -20,7 +20,7 @@ use crate::files;
 #[derive(clap::Args)]
 pub(crate) struct Get {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     #[command(flatten)]
     output: Output,
     /// Let the nearest copy answer alone, also without a majority; it may lack the latest writes
@@ -68,7 +68,7 @@ impl Get {
 
 impl Output {
     /// A read from a backup has an empty context.
-    pub(super) fn write(&self, place: &Place, read: &Read) -> Result<(), Failure> {
+    pub(super) fn write(&self, place: &KeyArguments, read: &Read) -> Result<(), Failure> {
         if self.verbose && !read.context().is_strong() && !read.context().as_str().is_empty() {
             eprintln!("context: {}", read.context());
         }
@@ -84,7 +84,7 @@ impl Output {
         }
     }
 
-    fn chosen<'a>(&self, place: &Place, read: &'a Read) -> Result<&'a Value, Failure> {
+    fn chosen<'a>(&self, place: &KeyArguments, read: &'a Read) -> Result<&'a Value, Failure> {
         let values = read.values();
         match (values, self.sibling) {
             ([], _) => Err(Failure::Missing(Some(format!("{}: no such key", place.shown())))),
@@ -100,7 +100,7 @@ impl Output {
         }
     }
 
-    fn undecided(place: &Place, read: &Read) -> Failure {
+    fn undecided(place: &KeyArguments, read: &Read) -> Failure {
         let list: String = read
             .values()
             .iter()

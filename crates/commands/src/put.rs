@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     failure::Failure,
     output,
-    target::{Place, Target, WriteOptions},
+    target::{KeyArguments, Target, WriteOptions},
     waterfall::Waterfall,
 };
 use crate::{files::read_at_most, units::LARGEST_VALUE_BYTES};
@@ -19,7 +19,7 @@ use crate::{files::read_at_most, units::LARGEST_VALUE_BYTES};
 #[command(group(clap::ArgGroup::new("source").required(true).args(["value", "file"])))]
 pub(crate) struct Put {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     /// The value; - reads it from stdin
     value: Option<OsString>,
     /// Read the value from this file

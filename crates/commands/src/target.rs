@@ -218,14 +218,14 @@ pub(crate) fn without_quorums(options: &Options) -> Options {
 
 /// A bucket and a key. The key may be any bytes, not only UTF-8.
 #[derive(Args)]
-pub(crate) struct Place {
+pub(crate) struct KeyArguments {
     /// The bucket: 1 to 64 characters from a-z A-Z 0-9 . _ -
     pub(crate) bucket: String,
     /// The key: 1 to 1024 bytes; in bash, $'…\xff…' gives any byte except NUL
     key: OsString,
 }
 
-impl Place {
+impl KeyArguments {
     pub(crate) fn key(&self) -> Vec<u8> {
         self.key.clone().into_vec()
     }

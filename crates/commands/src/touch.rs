@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::{
     failure::Failure,
     put::{acknowledge, if_match, lifetime},
-    target::{Place, Target, WriteOptions},
+    target::{KeyArguments, Target, WriteOptions},
 };
 
 #[derive(clap::Args)]
 pub(crate) struct Touch {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     /// Delete the value after this time, such as 90s or 24h, or `never`
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     ttl: Duration,

@@ -14,7 +14,7 @@ use crate::changes::Part;
 
 /// The next log entry of a node that the client has not seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct LogPlace {
     /// The node's incarnation when it named this place.
     pub incarnation: u64,
     /// The number of the batch.
@@ -37,11 +37,11 @@ pub struct FeedPosition {
     /// While the present state is being sent: the first key that is left.
     pub snapshot: Option<Bytes>,
     /// Each key is served by the first source that owns it. If there are gaps, all of them that own it serve it.
-    pub sources: BTreeMap<NodeId, Place>,
+    pub sources: BTreeMap<NodeId, LogPlace>,
     /// The logs of these sources do not name all changes of some partitions before this batch. Other sources do.
     pub gaps_end: BTreeMap<NodeId, u64>,
     /// Where each node could take over all keys.
-    pub covered: BTreeMap<NodeId, Place>,
+    pub covered: BTreeMap<NodeId, LogPlace>,
     /// If the reader is a link: see [`Follower::checked_loss`](crate::Follower::checked_loss).
     pub checked_loss: Option<u64>,
     /// Whether the client depends on the bucket's `conflicts`.
@@ -155,7 +155,7 @@ fn read(reader: &mut Reader) -> Result<FeedPosition, DecodeError> {
             kind -= HAS_GAPS;
         }
         let place = |reader: &mut Reader| {
-            Ok(Place {
+            Ok(LogPlace {
                 incarnation: reader.varint(WHAT)?,
                 batch: reader.varint(WHAT)?,
                 entry: small(reader)?,
@@ -194,8 +194,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn place(batch: u64) -> Place {
-        Place {
+    fn place(batch: u64) -> LogPlace {
+        LogPlace {
             incarnation: 1 << 50,
             batch,
             entry: 0,

@@ -50,7 +50,7 @@ pub use consumer::{Consumer, ConsumerName, ConsumerNameError, ConsumerSpec, Cons
 pub use difference::{Caution, Demand, Difference, Doubt, Keep, Receiver};
 pub use explanation::{CopyState, Explanation, OwnerCopy, VersionState, VersionView};
 pub use failure::{Failure, Outcome};
-pub use feed_position::{FeedPosition, Place, SiblingsSeen};
+pub use feed_position::{FeedPosition, LogPlace, SiblingsSeen};
 pub use follow::{
     Barrier, FOLLOW_MEDIA_TYPE, FollowRequest, Followed, FollowedPage, Losses, NoPage, Pairing, SourceAnswer,
     SourceFacts, SourceLink, SourceRequest,

@@ -44,7 +44,7 @@ impl Obstacle {
 }
 
 #[derive(Debug)]
-enum Ballot {
+enum OwnVote {
     Open,
     /// Not known to be durable yet.
     Cast(Vote),
@@ -59,7 +59,7 @@ pub(crate) struct Founding {
     invites: bool,
     replicas: u8,
     partitions: Partitions,
-    ballot: Ballot,
+    ballot: OwnVote,
 }
 
 impl Founding {
@@ -70,7 +70,7 @@ impl Founding {
             invites: false,
             replicas,
             partitions,
-            ballot: Ballot::Open,
+            ballot: OwnVote::Open,
         }
     }
 
@@ -82,7 +82,7 @@ impl Founding {
             invites: false,
             replicas: vote.replicas(),
             partitions: vote.partitions(),
-            ballot: Ballot::Stored(vote),
+            ballot: OwnVote::Stored(vote),
         }
     }
 
@@ -97,21 +97,21 @@ impl Founding {
     /// The vote, even if it is not stored yet: it cannot change once it is cast.
     pub(crate) fn vote(&self) -> Option<&Vote> {
         match &self.ballot {
-            Ballot::Open => None,
-            Ballot::Cast(vote) | Ballot::Stored(vote) => Some(vote),
+            OwnVote::Open => None,
+            OwnVote::Cast(vote) | OwnVote::Stored(vote) => Some(vote),
         }
     }
 
     pub(crate) fn on_vote_stored(&mut self) {
-        self.ballot = match std::mem::replace(&mut self.ballot, Ballot::Open) {
-            Ballot::Open => Ballot::Open,
-            Ballot::Cast(vote) | Ballot::Stored(vote) => Ballot::Stored(vote),
+        self.ballot = match std::mem::replace(&mut self.ballot, OwnVote::Open) {
+            OwnVote::Open => OwnVote::Open,
+            OwnVote::Cast(vote) | OwnVote::Stored(vote) => OwnVote::Stored(vote),
         };
     }
 
     pub(crate) fn step(&mut self, seen: &[Sighting<'_>]) -> Option<Step> {
         match &self.ballot {
-            Ballot::Open => {
+            OwnVote::Open => {
                 let proposal = self.proposal(seen).ok()?;
                 let digest = proposal.digest();
                 let agreed = self
@@ -119,12 +119,12 @@ impl Founding {
                     .all(|(_, sighting)| proposes(sighting, digest));
 
                 agreed.then(|| {
-                    self.ballot = Ballot::Cast(proposal.clone());
+                    self.ballot = OwnVote::Cast(proposal.clone());
                     Step::Persist(proposal)
                 })
             }
-            Ballot::Cast(_) => None,
-            Ballot::Stored(vote) => {
+            OwnVote::Cast(_) => None,
+            OwnVote::Stored(vote) => {
                 debug_assert!(self.me.takes_part_in(vote), "a vote includes its founder");
                 let digest = vote.digest();
                 let all = self
@@ -141,10 +141,10 @@ impl Founding {
             "a vote fixes the number of founders"
         );
         let (proposal, vote) = match &self.ballot {
-            Ballot::Open => (self.proposal(seen).ok().map(|vote| vote.digest()), None),
+            OwnVote::Open => (self.proposal(seen).ok().map(|vote| vote.digest()), None),
             // The vote is not durable yet, so it is announced only as a proposal.
-            Ballot::Cast(vote) => (Some(vote.digest()), None),
-            Ballot::Stored(vote) => (Some(vote.digest()), Some(show(vote))),
+            OwnVote::Cast(vote) => (Some(vote.digest()), None),
+            OwnVote::Stored(vote) => (Some(vote.digest()), Some(show(vote))),
         };
         let (expect, replicas, partitions) = (self.expect as u32, self.replicas, self.partitions);
         Candidate {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus_causality::CausalContext;
 use annulus_causality::ConflictPolicy;
-use annulus_coordinator::{KeyEvent, Part, Place, Values};
+use annulus_coordinator::{KeyEvent, LogPlace, Part, Values};
 use annulus_ring::{Bucket, NodeId, Placement};
 use bytes::Bytes;
 
@@ -41,7 +41,7 @@ pub enum PullFrom {
     /// With the next change.
     End,
     /// At this place in the receiver's log.
-    Log(Place),
+    Log(LogPlace),
     /// With the present state of this key. Later keys follow, in order.
     Keys(Bytes),
 }
@@ -52,14 +52,14 @@ pub struct Pulled {
     /// The events.
     pub events: Vec<KeyEvent>,
     /// The place after them in the sender's log. If the keys were asked for, the end of the log when they were read.
-    pub until: Place,
+    pub until: LogPlace,
     /// The first key that is left, if keys were asked for.
     pub next_key: Option<Bytes>,
     /// Whether `until` was the end of the log.
     pub is_complete: bool,
     /// For each other node that shares keys with the sender: the sender had everything that this node had at this place. `None` if the
     /// sender does not know.
-    pub covered: Vec<(NodeId, Option<Place>)>,
+    pub covered: Vec<(NodeId, Option<LogPlace>)>,
     /// The sender's log does not name all changes of these partitions since the asked place, so another source must. If there are any, the
     /// answer has no events, and the gaps end before `until`.
     pub gaps: Vec<u32>,

@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     get::{Output, print_json},
     output,
-    target::Place,
+    target::KeyArguments,
     when::now_ms,
 };
 
@@ -25,7 +25,7 @@ pub(crate) struct Get {
     #[command(flatten)]
     location: Location,
     #[command(flatten)]
-    key: Place,
+    key: KeyArguments,
     #[command(flatten)]
     at: At,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub(crate) struct Get {
     json: bool,
 }
 
-fn selection(place: &Place) -> Result<Selection, Failure> {
+fn selection(place: &KeyArguments) -> Result<Selection, Failure> {
     annulus_ring::Bucket::parse(&place.bucket).map_err(|error| Failure::Usage(error.to_string()))?;
     annulus_ring::Key::parse(place.key()).map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(Selection {
@@ -85,7 +85,7 @@ pub(crate) struct History {
     #[command(flatten)]
     location: Location,
     #[command(flatten)]
-    key: Place,
+    key: KeyArguments,
     /// Print each change as a line of JSON, with its values in base64
     #[arg(long)]
     json: bool,

@@ -20,7 +20,7 @@ pub(crate) use watchdog::Watch;
 
 use super::{
     failure::Failure,
-    target::{Nodes, Place},
+    target::{KeyArguments, Nodes},
 };
 
 /// The signals that are passed on to the command.
@@ -53,7 +53,7 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 #[derive(clap::Args)]
 pub(crate) struct Lock {
     #[command(flatten)]
-    place: Place,
+    place: KeyArguments,
     /// How long the lock lasts without a renewal; at least 1s
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = humantime::parse_duration)]
     ttl: Duration,

@@ -37,11 +37,11 @@ pub(super) struct Repetition(Mutex<Interval<Identifier>>);
 struct Interval<P> {
     began: Instant,
     by_line: HashMap<u64, u32>,
-    by_place: HashMap<P, Place>,
+    by_place: HashMap<P, Repeats>,
 }
 
 #[derive(Debug, Default)]
-struct Place {
+struct Repeats {
     logged: u32,
     held_back: u64,
     /// The last line that was held back.

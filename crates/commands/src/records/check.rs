@@ -23,7 +23,7 @@ pub(super) struct Files {
 
 /// Where a record begins.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct RecordStart {
     input: usize,
     line: u64,
 }
@@ -36,12 +36,12 @@ pub(super) struct Demands {
     /// The size of all values.
     pub(super) bytes: u64,
     pub(super) largest_bytes: usize,
-    pub(super) largest_at: Place,
+    pub(super) largest_at: RecordStart,
     has_expiry: bool,
 }
 
 impl Demands {
-    fn add(&mut self, place: Place, Record { key, put, .. }: Record) {
+    fn add(&mut self, place: RecordStart, Record { key, put, .. }: Record) {
         self.bytes += put.bytes.len() as u64;
         self.has_expiry |= put.expires.is_some();
         if put.bytes.len() > self.largest_bytes {
@@ -102,7 +102,7 @@ impl Files {
     pub(super) fn pass(
         &mut self,
         bar: &ProgressBar,
-        each: &mut dyn FnMut(Place, Record) -> ControlFlow<()>,
+        each: &mut dyn FnMut(RecordStart, Record) -> ControlFlow<()>,
     ) -> Result<Remarks, String> {
         let mut remarks = Remarks::default();
         for (index, input) in self.inputs.iter_mut().enumerate() {
@@ -111,7 +111,7 @@ impl Files {
             let (mut reader, mut count) = (Reader::open(source, &self.layout).map_err(named)?, 0);
             while let Some((line, record)) = reader.next().map_err(named)? {
                 count += 1;
-                if each(Place { input: index, line }, record).is_break() {
+                if each(RecordStart { input: index, line }, record).is_break() {
                     return Ok(remarks);
                 }
             }
@@ -124,7 +124,7 @@ impl Files {
         Ok(remarks)
     }
 
-    pub(super) fn name_of(&self, place: Place) -> String {
+    pub(super) fn name_of(&self, place: RecordStart) -> String {
         format!("{}: line {}", self.inputs[place.input].name, place.line)
     }
 

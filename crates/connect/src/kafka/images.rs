@@ -14,7 +14,7 @@ use super::Offsets;
 use crate::sink::SinkError;
 
 const CACHE_BYTES: u64 = 32 << 20;
-/// The key of the [`Place`], in a keyspace of its own.
+/// The key of the [`TopicPosition`], in a keyspace of its own.
 const PLACE: &str = "place";
 
 /// The new `after` of some keys. `None` for those without a value.
@@ -22,7 +22,7 @@ pub(super) type Afters = BTreeMap<Vec<u8>, Option<Box<RawValue>>>;
 
 /// How much of which topic the files have.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct TopicPosition {
     pub(super) topic_id: Option<String>,
     pub(super) offsets: Offsets,
 }
@@ -32,7 +32,7 @@ pub(super) struct Images {
     database: Database,
     afters: Keyspace,
     meta: Keyspace,
-    pub(super) place: Place,
+    pub(super) place: TopicPosition,
 }
 
 impl Images {
@@ -91,7 +91,7 @@ impl Images {
 
     /// Forgets all records, because they were those of another topic.
     pub(super) fn clear(&mut self) -> Result<(), SinkError> {
-        self.place = Place::default();
+        self.place = TopicPosition::default();
         self.afters.clear().map_err(|error| failed(&self.folder, &error))?;
         self.advance(Afters::new(), [])
     }

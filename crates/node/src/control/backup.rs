@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_coordinator::{BackupRequest, ConsumerName, ConsumerSpec, Failure, FeedPosition, Place};
+use annulus_coordinator::{BackupRequest, ConsumerName, ConsumerSpec, Failure, FeedPosition, LogPlace};
 use annulus_ring::{Bucket, NodeId};
 
 use crate::cluster::Cluster;
@@ -35,7 +35,7 @@ pub(crate) fn on_backup_request(control: &mut Control<'_>, requester: Requester,
 /// needs a bucket, so its own name serves as a placeholder.
 fn earliest(cluster: &Cluster, name: &ConsumerName, tokens: &[(Bucket, String)]) -> Result<ConsumerSpec, Failure> {
     let bucket = Bucket::parse(name.as_str()).expect("consumers have the names of buckets");
-    let mut covered = BTreeMap::<NodeId, Place>::new();
+    let mut covered = BTreeMap::<NodeId, LogPlace>::new();
     let mut last = None;
     for (bucket, token) in tokens {
         let position = open_feed_token(cluster, bucket, token)?;

@@ -1,6 +1,6 @@
 //! Passes each message of a peer, and each completed sync, to the part that handles it.
 
-use annulus_coordinator::{EventKind, Place};
+use annulus_coordinator::{EventKind, LogPlace};
 use annulus_protocol::{Message, Refusal, Testimony};
 use annulus_ring::NodeId;
 
@@ -143,7 +143,7 @@ impl Node {
                 ranges,
             } => {
                 cx.store.record_peer_batch(from, durable);
-                let log_end = (synced > 0).then(|| Place {
+                let log_end = (synced > 0).then(|| LogPlace {
                     incarnation: durable.incarnation,
                     batch: synced.saturating_add(1),
                     entry: 0,

@@ -1,7 +1,7 @@
 //! Encodings of the messages for change feeds and their consumers.
 
 use annulus_coordinator::{
-    Asked, Consumer, Follower, HeldKeys, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values,
+    Asked, Consumer, Follower, HeldKeys, HiddenChanges, KeyEvent, KeyState, LogPlace, Part, Removal, Values,
 };
 
 use super::value::{wire_as, wire_enum, wire_struct};
@@ -40,7 +40,7 @@ wire_struct!(Pulled {
     behind
 });
 
-wire_struct!(Place {
+wire_struct!(LogPlace {
     incarnation,
     batch,
     entry

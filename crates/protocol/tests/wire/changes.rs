@@ -1,7 +1,7 @@
 //! Samples and random values of the messages for change feeds.
 
 use annulus_causality::Instant;
-use annulus_coordinator::{Consumer, ConsumerName, HiddenChanges, KeyEvent, KeyState, Part, Place, Removal, Values};
+use annulus_coordinator::{Consumer, ConsumerName, HiddenChanges, KeyEvent, KeyState, LogPlace, Part, Removal, Values};
 use annulus_protocol::{ConsumerRecord, Message, Pull, PullFrom, Pulled};
 use annulus_ring::{NodeId, Placement};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use crate::strategies::{
 };
 
 pub(crate) fn samples(deadline: Instant, bucket: annulus_ring::Bucket, event: KeyEvent) -> [Message; 5] {
-    let place = Place {
+    let place = LogPlace {
         incarnation: 300,
         batch: 70_001,
         entry: 3,
@@ -97,8 +97,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
     .boxed()
 }
 
-fn place() -> impl Strategy<Value = Place> {
-    (number(), number(), any::<u32>()).prop_map(|(incarnation, batch, entry)| Place {
+fn place() -> impl Strategy<Value = LogPlace> {
+    (number(), number(), any::<u32>()).prop_map(|(incarnation, batch, entry)| LogPlace {
         incarnation,
         batch,
         entry,

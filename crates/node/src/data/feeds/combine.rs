@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::Instant;
-use annulus_coordinator::{ChangesPage, Event, Failure, FeedPosition, KeyState, Place, Rendered, SiblingsSeen, Values};
+use annulus_coordinator::{
+    ChangesPage, Event, Failure, FeedPosition, KeyState, LogPlace, Rendered, SiblingsSeen, Values,
+};
 use annulus_protocol::{PullFrom, Pulled};
 use annulus_ring::NodeId;
 use annulus_sorting::{Gather as _, Order as _};
@@ -53,7 +55,7 @@ pub(super) fn page_of(cluster: &Cluster, work: &mut ChangesWork, started: Instan
     };
     let covered = work.position.as_ref().map(|position| &position.covered);
     let known = covers_of(&answers, &sources);
-    let mut covered: BTreeMap<NodeId, Place> = match covered {
+    let mut covered: BTreeMap<NodeId, LogPlace> = match covered {
         None => known,
         Some(before) if is_continued && (in_snapshot || has_more) => before.clone(),
         Some(before) if is_continued => union(before, &known),
@@ -168,7 +170,7 @@ fn siblings_seen(work: &ChangesWork, answers: &BTreeMap<NodeId, Pulled>) -> Resu
 }
 
 /// Where each node could take over from these sources: they had everything that the node had at this place.
-fn covers_of(answers: &BTreeMap<NodeId, Pulled>, sources: &BTreeMap<NodeId, Place>) -> BTreeMap<NodeId, Place> {
+fn covers_of(answers: &BTreeMap<NodeId, Pulled>, sources: &BTreeMap<NodeId, LogPlace>) -> BTreeMap<NodeId, LogPlace> {
     let others = answers.values().flat_map(|answer| &answer.covered);
     let nodes: BTreeSet<NodeId> = others.map(|(node, _)| *node).chain(sources.keys().copied()).gather();
     let cover = |node: NodeId| {
@@ -184,13 +186,13 @@ fn covers_of(answers: &BTreeMap<NodeId, Pulled>, sources: &BTreeMap<NodeId, Plac
                     .map(|(_, place)| *place)
             }
         });
-        limits.collect::<Option<Vec<Place>>>()?.into_iter().min()
+        limits.collect::<Option<Vec<LogPlace>>>()?.into_iter().min()
     };
     nodes.into_iter().filter_map(|node| Some((node, cover(node)?))).gather()
 }
 
 /// The later place of each node in either map.
-fn union(one: &BTreeMap<NodeId, Place>, other: &BTreeMap<NodeId, Place>) -> BTreeMap<NodeId, Place> {
+fn union(one: &BTreeMap<NodeId, LogPlace>, other: &BTreeMap<NodeId, LogPlace>) -> BTreeMap<NodeId, LogPlace> {
     let mut all = one.clone();
     for (node, place) in other {
         let known = all.entry(*node).or_insert(*place);
@@ -200,7 +202,7 @@ fn union(one: &BTreeMap<NodeId, Place>, other: &BTreeMap<NodeId, Place>) -> BTre
 }
 
 /// The earlier place of each node that is in both maps.
-fn intersection(one: &BTreeMap<NodeId, Place>, other: &BTreeMap<NodeId, Place>) -> BTreeMap<NodeId, Place> {
+fn intersection(one: &BTreeMap<NodeId, LogPlace>, other: &BTreeMap<NodeId, LogPlace>) -> BTreeMap<NodeId, LogPlace> {
     let both = one
         .iter()
         .filter_map(|(node, place)| Some((*node, *place.min(other.get(node)?))));

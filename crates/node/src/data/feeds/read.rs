@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use annulus_causality::{ConflictPolicy, Object, Origin, Version, etag};
-use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, Place, Removal, Values};
+use annulus_coordinator::{HiddenChanges, KeyEvent, KeyState, LogPlace, Removal, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{Address, Key, PartitionId};
@@ -124,15 +124,15 @@ pub(super) fn serves_pull(cluster: &Cluster, pull: &Pull, partition: PartitionId
     })
 }
 
-pub(super) fn place_in_log(cluster: &Cluster, position: LogPosition) -> Place {
-    Place {
+pub(super) fn place_in_log(cluster: &Cluster, position: LogPosition) -> LogPlace {
+    LogPlace {
         incarnation: cluster.incarnation(),
         batch: position.batch,
         entry: position.entry,
     }
 }
 
-pub(super) fn empty_pull(until: Place) -> Pulled {
+pub(super) fn empty_pull(until: LogPlace) -> Pulled {
     Pulled {
         events: Vec::new(),
         until,
@@ -154,7 +154,7 @@ pub(super) fn siblings_shown_by(cx: &Context<'_>, pull: &Pull, object: &Object) 
 }
 
 /// All partitions whose log has a gap after this place. `None` if other sources close the gaps that matter.
-fn gaps_in_log(cluster: &Cluster, store: &Store, pull: &Pull, from: Place) -> Option<Vec<u32>> {
+fn gaps_in_log(cluster: &Cluster, store: &Store, pull: &Pull, from: LogPlace) -> Option<Vec<u32>> {
     let partitions = cluster.topology()?.ring().partitions();
     let gaps_from = |batch: u64| {
         let from = LogPosition { batch, entry: 0 };
@@ -167,7 +167,7 @@ fn gaps_in_log(cluster: &Cluster, store: &Store, pull: &Pull, from: Place) -> Op
     is_open.then(|| gaps_from(from.batch).map(|partition| partition.index).collect())
 }
 
-fn read_log(cx: &mut Context<'_>, pull: &Pull, from: Place) -> Result<Pulled, Refusal> {
+fn read_log(cx: &mut Context<'_>, pull: &Pull, from: LogPlace) -> Result<Pulled, Refusal> {
     let cluster = cx.cluster;
     let is_wanted = |partition| serves_pull(cluster, pull, partition);
     let (log, from) = (cx.store.replica.changes(), position_of(from));

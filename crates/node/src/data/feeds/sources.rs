@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_coordinator::{Asked, ChangesRequest, Failure, Place, SiblingsSeen, Since, Values};
+use annulus_coordinator::{Asked, ChangesRequest, Failure, LogPlace, SiblingsSeen, Since, Values};
 use annulus_protocol::{Pull, PullFrom, Pulled, Refusal};
 use annulus_ring::{NodeId, Placement, Topology};
 use annulus_sorting::Gather as _;
@@ -20,7 +20,7 @@ pub(super) struct Sources {
     /// What each of them is asked for.
     pub(super) asked: BTreeMap<NodeId, PullFrom>,
     /// The place of each in its log, if the client has a position.
-    pub(super) places: BTreeMap<NodeId, Place>,
+    pub(super) places: BTreeMap<NodeId, LogPlace>,
     /// See [`annulus_coordinator::FeedPosition::gaps_end`].
     pub(super) gaps_end: BTreeMap<NodeId, u64>,
     /// Whether these are the sources of the last page, with the same ring.
@@ -33,7 +33,7 @@ pub(super) struct Gaps {
     /// The partitions have numbers of this epoch.
     epoch: u64,
     /// For a node and the place where it would begin: its partitions with gaps, and the batch before which the gaps end.
-    known: BTreeMap<(NodeId, Place), (BTreeSet<u32>, u64)>,
+    known: BTreeMap<(NodeId, LogPlace), (BTreeSet<u32>, u64)>,
 }
 
 impl ChangesWork {
@@ -98,8 +98,8 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
             ..Sources::default()
         });
     };
-    let gaps_of = |node: NodeId, place: Place| work.gaps.known.get(&(node, place));
-    let can_continue = |(node, place): (&NodeId, &Place)| can_serve(node) && gaps_of(*node, *place).is_none();
+    let gaps_of = |node: NodeId, place: LogPlace| work.gaps.known.get(&(node, place));
+    let can_continue = |(node, place): (&NodeId, &LogPlace)| can_serve(node) && gaps_of(*node, *place).is_none();
     let is_continued = position.ring == ring && position.sources.iter().all(can_continue);
     let (places, gaps_end) = if is_continued {
         (position.sources.clone(), position.gaps_end.clone())
@@ -111,14 +111,15 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let first = position.sources.keys().next().copied();
         let sources = cover_of(cluster, &work.request, work.placement, topology, &nodes, first);
         let sources = sources.ok_or_else(|| no_source(cluster, topology, work))?;
-        let places: BTreeMap<NodeId, Place> = sources.into_iter().map(|node| (node, position.covered[&node])).gather();
+        let places: BTreeMap<NodeId, LogPlace> =
+            sources.into_iter().map(|node| (node, position.covered[&node])).gather();
         let ends = places
             .iter()
             .filter_map(|(node, place)| Some((*node, gaps_of(*node, *place)?.1)));
         let ends = ends.gather();
         (places, ends)
     };
-    let from = |place: &Place| match &position.snapshot {
+    let from = |place: &LogPlace| match &position.snapshot {
         Some(next) => PullFrom::Keys(next.clone()),
         None => PullFrom::Log(*place),
     };

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Object, Version};
-use annulus_coordinator::{Event, KeyEvent, Place, Since, Values};
+use annulus_coordinator::{Event, KeyEvent, LogPlace, Since, Values};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Pull, Pulled, Refusal};
 use annulus_ring::{Address, Group, NodeId};
@@ -36,7 +36,7 @@ impl ChangesWork {
         let request = &self.request;
         // A read that waits for a change begins like this, and reads its key again afterwards.
         let is_for_wait = request.since == Since::Now && request.values == Values::LeftOut;
-        let has_restarted = |(node, place): (&NodeId, &Place)| {
+        let has_restarted = |(node, place): (&NodeId, &LogPlace)| {
             cluster
                 .membership()
                 .record(*node)

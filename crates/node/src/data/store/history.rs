@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use annulus_coordinator::{Consumer, FeedPosition, LogEnd, Place};
+use annulus_coordinator::{Consumer, FeedPosition, LogEnd, LogPlace};
 use annulus_membership::MemberRecord;
 use annulus_protocol::ConsumerRecord;
 use annulus_ring::Bucket;
@@ -85,7 +85,7 @@ impl Store {
 }
 
 /// The position in the log of the node that has named the place.
-pub(crate) fn position_of(place: Place) -> LogPosition {
+pub(crate) fn position_of(place: LogPlace) -> LogPosition {
     LogPosition {
         batch: place.batch,
         entry: place.entry,
@@ -107,7 +107,7 @@ pub(crate) fn knows_token(witness: &Witness, cluster: &Cluster, bucket: &Bucket,
 }
 
 /// Where a consumer could continue in this node's log.
-pub(crate) fn place_of(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<Place> {
+pub(crate) fn place_of(witness: &Witness, cluster: &Cluster, consumer: &Consumer) -> Option<LogPlace> {
     let position = open_feed_token(cluster, &consumer.bucket, consumer.token.as_ref()?).ok()?;
     let places = [position.sources.get(&cluster.me()), position.covered.get(&cluster.me())];
     let known = places

@@ -12,7 +12,7 @@
 
 mod reports;
 
-use annulus_coordinator::Place;
+use annulus_coordinator::LogPlace;
 use annulus_membership::Witnessed;
 use annulus_ring::{NodeId, Topology};
 
@@ -25,7 +25,7 @@ use crate::data::store::{Store, records};
 impl Witness {
     /// Whether the log of this data directory has ever reached this place. Reading the log shows whether the log still
     /// has what follows.
-    pub(crate) fn knows_place(&self, cluster: &Cluster, place: Place) -> bool {
+    pub(crate) fn knows_place(&self, cluster: &Cluster, place: LogPlace) -> bool {
         let ended = self.last_batches().get(&place.incarnation);
         place.incarnation >= self.history_from
             && (place.incarnation == cluster.incarnation()
@@ -33,7 +33,7 @@ impl Witness {
     }
 
     /// Whether a reader at this place has seen more of this node's log than its disk has.
-    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: Place) -> bool {
+    pub(crate) fn is_ahead_of_log(&self, cluster: &Cluster, place: LogPlace) -> bool {
         let seen = Witnessed {
             incarnation: place.incarnation,
             batch: place.batch.saturating_sub(1),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant};
-use annulus_coordinator::Place;
+use annulus_coordinator::LogPlace;
 use annulus_ring::{NodeId, PartitionId, Placement};
 
 use crate::cluster::Cluster;
@@ -18,13 +18,13 @@ const KEEP: Duration = Duration::from_millis(200);
 /// This node has everything that a co-owner had of a partition at this place in the co-owner's log.
 #[derive(Clone, Copy, Debug)]
 struct Cover {
-    place: Place,
+    place: LogPlace,
     /// This is true once this batch of this node is committed.
     since: u64,
 }
 
 impl Cover {
-    fn now(store: &Store, place: Place) -> Cover {
+    fn now(store: &Store, place: LogPlace) -> Cover {
         let staged = u64::from(store.replica.staged_bytes() > 0);
         let since = store.replica.log().last_batch() + staged;
         Cover { place, since }
@@ -35,11 +35,11 @@ impl Cover {
 #[derive(Debug, Default)]
 pub(super) struct Covers {
     /// The end of the co-owner's log, as last heard.
-    end: Option<Place>,
+    end: Option<LogPlace>,
     /// The co-owner's epoch then. 0 if it did not say.
     ended_in: u64,
     /// For each partition, the end of the co-owner's log when the co-owner last sent its clock.
-    ends: BTreeMap<PartitionId, Place>,
+    ends: BTreeMap<PartitionId, LogPlace>,
     partitions: BTreeMap<PartitionId, Cover>,
     /// The cover of all shared partitions with a placement, and when it was computed.
     whole: BTreeMap<Placement, (Instant, Option<Cover>)>,
@@ -47,7 +47,7 @@ pub(super) struct Covers {
 
 impl Covers {
     /// The co-owner said where its log ends. Its later messages include what is in the log up to there.
-    pub(super) fn hear_end(&mut self, end: Option<Place>, epoch: u64) {
+    pub(super) fn hear_end(&mut self, end: Option<LogPlace>, epoch: u64) {
         if end.is_some() {
             (self.end, self.ended_in) = (end, epoch);
         }
@@ -97,7 +97,7 @@ impl Covers {
         }
     }
 
-    fn cover_to(&mut self, store: &Store, partition: PartitionId, end: Option<Place>) {
+    fn cover_to(&mut self, store: &Store, partition: PartitionId, end: Option<LogPlace>) {
         if let Some(place) = end {
             self.partitions.insert(partition, Cover::now(store, place));
         }
@@ -118,8 +118,8 @@ impl CatchUp {
         cluster: &Cluster,
         store: &mut Store,
         placement: Placement,
-        until: Option<Place>,
-    ) -> Vec<(NodeId, Option<Place>)> {
+        until: Option<LogPlace>,
+    ) -> Vec<(NodeId, Option<LogPlace>)> {
         self.refresh_shared(cluster, store);
         let now = cluster.now();
         let mut covers = Vec::new();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use annulus_coordinator::Place;
+use annulus_coordinator::LogPlace;
 use annulus_protocol::{ClockRange, Message, PartitionClock};
 use annulus_ring::{NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::clock_hash;
@@ -136,7 +136,7 @@ impl CatchUp {
         &mut self,
         cx: &mut Context<'_>,
         from: NodeId,
-        (log_end, epoch): (Option<Place>, u64),
+        (log_end, epoch): (Option<LogPlace>, u64),
         ranges: Vec<ClockRange>,
     ) {
         let cluster = cx.cluster;
