@@ -187,7 +187,7 @@ fn spares_that_do_not_fit_into_memory_work_like_the_others() {
             );
         }
         let objects_of = |partition| {
-            stream::read(&replica, partition, None, &[1; SUB_RANGES], &mut (1 << 30))
+            stream::read(replica, partition, None, &[1; SUB_RANGES], &mut (1 << 30))
                 .unwrap()
                 .objects
                 .len()
