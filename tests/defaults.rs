@@ -89,7 +89,8 @@ fn an_eventual_bucket_refuses_a_client_that_relies_on_an_idempotency_key() {
 
 #[test]
 fn answers_that_nobody_reads_count_towards_the_limit_until_their_clients_leave() {
-    let cluster = Cluster::start_with(1, &["--max-inflight-bytes", "8MiB"]);
+    // With the usual timeout, the node would close their connections within seconds.
+    let cluster = Cluster::start_with(1, &["--max-inflight-bytes", "8MiB", "--request-timeout", "1h"]);
     let missing = cluster.get(0, "/v1/kv/b/k");
     let context = [("Annulus-Context", missing.header("annulus-context").unwrap())];
     for sibling in 0..8 {

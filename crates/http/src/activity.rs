@@ -17,8 +17,8 @@ use crate::{
 /// Longest time to keep discarding a client's input after its response.
 const LONGEST_LINGER: Duration = Duration::from_secs(5);
 
-/// While answers have used up their memory, a client must take some of its own within this time.
-const LONGEST_STALL: Duration = Duration::from_secs(1);
+/// While answers have used up their memory, `request_timeout` is so many times shorter for clients that do not read.
+const STALLS_PER_TIMEOUT: u32 = 30;
 
 /// The time between two sweeps (a tick), and the limits in ticks.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ impl Pace {
             request: ticks(limits.request_timeout),
             idle: ticks(limits.idle_timeout),
             linger: ticks(limits.request_timeout.min(LONGEST_LINGER)),
-            stall: ticks(LONGEST_STALL) - 1,
+            stall: (ticks(limits.request_timeout / STALLS_PER_TIMEOUT) - 1).max(1),
         }
     }
 }
