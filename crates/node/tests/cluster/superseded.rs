@@ -135,7 +135,7 @@ fn a_copy_from_after_the_last_loss_serves() {
     world.put(owners[0], "other", "v", None, Options::default()).unwrap();
     world.advance(10 * SECOND);
     world.kill(owners[0]);
-    put_back(&mut world, owners[0], disk);
+    put_back(&world, owners[0], disk);
     start_restored(&mut world, &owners[..1]);
     check_owners_have(&mut world, &owners, &["old"]);
     assert!(world.ready(owners[0]));

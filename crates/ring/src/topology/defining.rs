@@ -26,7 +26,7 @@ impl Topology {
     /// The topology in which all rings of the change in progress have one more placement. It then takes part in the remaining stages like any
     /// other. `None` if the placement has a meaning already, or if [it cannot begin now](Topology::can_begin_placement).
     pub fn define_during_change(&self, placement: Placement, shape: &Shape) -> Option<Topology> {
-        let mut next = Some(self.next_epoch()).filter(|_| self.can_begin_placement())?;
+        let mut next = self.can_begin_placement().then(|| self.next_epoch())?;
         let change = next.change.as_mut()?;
         for ring in [&mut next.ring, &mut change.next] {
             let is_new = ring.shape_of(placement).is_none();

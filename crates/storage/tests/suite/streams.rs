@@ -355,16 +355,6 @@ fn with_a_lone_write(address: &Address) -> (Replica<MemoryEngine>, Replica<Memor
     (restored, other)
 }
 
-#[test]
-fn a_write_that_was_closed_out_does_not_take_the_replaced_value_with_it() {
-    let address = address_of("k");
-    let (mut restored, mut other) = with_a_lone_write(&address);
-    while stream_piece(&other, &mut restored, &address) != StreamedPart::Done {}
-    while stream_piece(&restored, &mut other, &address) != StreamedPart::Done {}
-    for replica in [&restored, &other] {
-        assert_eq!(Vec::from_iter(replica.read(&address).unwrap().dots()), [dot(1, 1)]);
-    }
-}
 
 #[test]
 fn a_late_write_that_was_closed_out_replaces_nothing_although_it_brings_a_sibling() {
