@@ -25,7 +25,7 @@ pub(crate) enum Kind {
     Probe,
     /// Changes nothing. Always safe to retry.
     Read,
-    /// A read whose successful answer is read while it arrives; see [`Reply::stream`].
+    /// A read whose successful answer is read while it arrives; see [`Reply::stream`](crate::transport::Reply::stream).
     Stream,
     /// A write that may be retried although an attempt may have taken effect.
     Write,
@@ -52,9 +52,9 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     pub(crate) timeout: Option<Duration>,
-    /// Overrides [`RetryPolicy::deadline`].
+    /// Overrides [`RetryPolicy::deadline`](crate::transport::RetryPolicy::deadline).
     pub(crate) deadline: Option<Duration>,
-    /// Overrides [`RetryPolicy::attempts`].
+    /// Overrides [`RetryPolicy::attempts`](crate::transport::RetryPolicy::attempts).
     pub(crate) attempts: Option<u32>,
     /// The bucket of a write that has an idempotency key.
     pub(crate) once_in: Option<String>,

@@ -78,7 +78,7 @@ impl Catalog {
         self.buckets().get(bucket).map_or(0, |record| record.version)
     }
 
-    /// See [`BucketRecord::authored`].
+    /// See [`annulus_protocol::BucketRecord::authored`].
     pub(crate) fn authored(&self, bucket: &Bucket) -> u64 {
         self.buckets()
             .get(bucket)
@@ -90,7 +90,7 @@ impl Catalog {
         config.is_some_and(|config| config.placement.is_strong())
     }
 
-    /// See [`BucketRecord::lacks_keys`].
+    /// See [`annulus_protocol::BucketRecord::lacks_keys`].
     pub(crate) fn lacks_keys(&self, bucket: &Bucket) -> bool {
         self.buckets().get(bucket).is_some_and(|record| record.lacks_keys)
     }

@@ -1,6 +1,6 @@
 //! This node's replica of the log that decides the [metadata](annulus_metadata) (ADR 22).
 //!
-//! Only the [voters](crate::cluster::Cluster::voters) have entries. The leader tells all other nodes each decision, and gossip brings the whole metadata to a node that has
+//! Only the [voters](annulus_ring::Topology::voters) have entries. The leader tells all other nodes each decision, and gossip brings the whole metadata to a node that has
 //! missed one. An idle log sends nothing: the leader says in its gossip that it leads, and the failure detector does the work of Raft's heartbeats.
 
 pub(crate) mod founding;

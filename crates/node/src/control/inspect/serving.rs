@@ -218,7 +218,7 @@ impl<'a> Judge<'a> {
             .all(|owners| count(owners, |owner| self.stores(owner)) > owners.len() / 2)
     }
 
-    /// The region that serves the request. See [`Cluster::serving`](crate::cluster::Cluster::serving).
+    /// The region that serves the request. See [`serving`](crate::cluster::regions::serving).
     fn near(&self) -> &'a str {
         let ring = self.topology.ring();
         if !self.is_regional(ring) {

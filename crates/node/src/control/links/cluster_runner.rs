@@ -1,7 +1,7 @@
 //! Runs a link for all buckets ([ADR 45](../../../../../docs/adr/0045-one-link-for-all-buckets.md)).
 //!
 //! It asks the source for its [inventory](super::inventory) twice a second. With the answer, it copies declarations and accounts, and wakes the
-//! parts whose buckets have changed. Each part is a [`Runner`], so every rule for links holds in each bucket.
+//! parts whose buckets have changed. Each part is a [`Runner`](super::runner::Runner), so every rule for links holds in each bucket.
 
 mod accounts;
 mod declarations;

@@ -58,7 +58,8 @@ pub(crate) struct ResolvedOptions {
     /// So many owners must answer a read even if it is sloppy, and a restarted owner does not count. The session has forgotten what it had
     /// seen, and one of them has it ([`annulus_coordinator::Spread`]). 0 if it has forgotten nothing.
     pub(crate) least: u8,
-    /// Whether a read also asks [the owners of other rings](Cluster::owners_of_other_rings). Then `r` and `least` include them.
+    /// Whether a read also asks [the owners of other rings](crate::cluster::ring::OwnRing::owners_of_other_rings).
+    /// Then `r` and `least` include them.
     pub(crate) reads_both_rings: bool,
     pub(crate) w: u8,
     /// The level from which `w` was computed.
