@@ -1,7 +1,7 @@
 //! Coordinates one client request: quorum reads and writes, read repair and hinted handoff.
 //!
 //! This crate decides which nodes to ask and when a request is complete. It has no I/O: the caller sends the messages
-//! and passes in the answers.
+//! and passes in the answers. It also decides whether a link may merge a key ([`Caution`]).
 
 mod access;
 mod account;

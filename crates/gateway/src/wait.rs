@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{Client, Entered, Refusal, Transport};
 
-/// One request to the node waits for changes this long at most. If the client leaves, the node still waits for this time.
+/// One request to the node waits for changes this long at most.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// Pause before the next read, if the feed has shown a new value but the read has not found it. Some replicas may not have it yet.

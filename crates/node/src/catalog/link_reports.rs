@@ -16,7 +16,7 @@ use crate::stored::{Lookup, Named, OpenError, encoded_all, read_all};
 pub(crate) const QUIET_CHECKPOINT: Duration = Duration::from_secs(60);
 /// The most buckets that a link for all buckets follows.
 pub(crate) const MAX_PARTS: usize = 8192;
-/// Number of removed links for one bucket whose progress is remembered.
+/// Number of removed single-bucket links whose progress is remembered, in all buckets together.
 const MAX_WITNESSES: usize = 64;
 /// The reports of all parts are stored together. The more there are, the less often that happens.
 const DELAY_PER_PART: Duration = Duration::from_millis(10);

@@ -66,7 +66,7 @@ pub(crate) fn put_cluster(records: &mut impl Records, id: ClusterId, key: &Secre
     records.put(CLUSTER, &bytes);
 }
 
-/// Records that the ring has gone on without this directory.
+/// Records that this directory must never serve again.
 pub(crate) fn put_given_up(records: &mut impl Records) {
     records.put(GIVEN_UP, &[1]);
 }

@@ -86,7 +86,7 @@ pub(crate) struct Store {
     pub(super) frontiers: Frontiers,
     /// Whether partitions that this node has handed over are still on its disk.
     pub(super) has_leftovers: bool,
-    /// Whether the ring has gone on without this directory.
+    /// Whether this directory must never serve again: the ring has gone on without it, or it is superseded.
     pub(crate) is_given_up: bool,
     /// Whether the replica has hints for this node itself. See [`crate::cluster::epoch`].
     pub(super) has_own_hints: bool,
