@@ -103,7 +103,7 @@ impl Admission {
         is_admitted.then(|| Admitted(self.clone(), work))
     }
 
-    /// Measures how late this thread and the disk are, again and again. A socket waits as long as a timer until the thread comes to it.
+    /// Keeps measuring the delay of this thread and of the disk. A ready socket waits for the thread as long as an expired timer does.
     pub(super) async fn watch(self, disk: Arc<SyncCounters>) -> ! {
         let (mut syncs, mut micros) = (0, 0);
         loop {
@@ -207,7 +207,7 @@ impl State {
     fn adjust(&mut self) {
         let (last, answered) = (std::mem::take(&mut self.period), self.all.answered);
         self.all.adjust(last.late / last.probes, MAX_AVERAGE_DELAY);
-        // While a sync goes on, nobody knows how long it takes.
+        // Only finished syncs have a duration. Without any, the limit of writes stays as it is.
         if let Some(sync) = last.syncing.checked_div(last.syncs) {
             // Writes do not wait for this disk if other owners make their quorum.
             let waited = PERIOD.mul_f64(self.writes.most_in_progress as f64 / f64::from(self.writes.answered.max(1)));

@@ -16,7 +16,8 @@ use super::admission::{Admission, Admitted, Work};
 use super::health::Health;
 use super::syncer::SyncCounters;
 
-/// A request that the node has not answered this long after its timeout ends all the same. The node's own failure says more, so it goes first.
+/// A request ends this long after its timeout, even if the node has not answered. The delay lets the node report the timeout itself, with more
+/// details.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// How often to look for such requests.
@@ -90,7 +91,7 @@ impl RequestQueue {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node never sees those that it has not taken yet.
+    /// Fails all overdue requests. One that is still queued never reaches the node, so it has no effect.
     fn end_overdue(&self, now: Instant) {
         let is_overdue = |waiting: &Waiting| waiting.ends_at.is_some_and(|at| at <= now);
         if let Ok(requests) = &mut *self.requests() {

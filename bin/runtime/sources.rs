@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::inbox::Inbox;
 
-/// A source that sends less than 1 KiB in this time is taken for dead. It may hold a request for a heartbeat, and then needs up to its own timeout.
+/// A request fails if its source sends less than 1 KiB in this time. A healthy source may be silent for a heartbeat, plus its own timeout.
 const SILENCE: Duration = Duration::from_secs(8);
 /// A longer `Retry-After` counts as this. The link tries no other address while it waits.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ pub(crate) struct Sources {
 /// One address of a source.
 struct Source {
     client: Client,
-    /// Until when it has asked for a pause. A node may refuse one bucket, and serve the others. `None` stands for the inventory.
+    /// When each `Retry-After` ends, by bucket: a node may refuse one bucket and serve the others. `None` stands for the inventory.
     pauses: RefCell<BTreeMap<Option<String>, Instant>>,
 }
 

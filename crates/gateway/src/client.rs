@@ -26,7 +26,7 @@ use crate::{
 /// A batch or feed that waits for its account's limits looks at them again after this time. They may have been raised.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// What a listener knows about one connection, and the gateway needs.
+/// What the gateway needs from a listener for one connection.
 pub trait Transport: 'static {
     /// The bytes that have arrived since the last call. They count for the client's account.
     fn take_received(&self) -> u64;
@@ -40,10 +40,10 @@ pub trait Transport: 'static {
     /// The connection must close after the present request.
     fn cut_short(&self);
 
-    /// The node is about to be asked. Returns whether its steps are wanted.
+    /// Called before each request to the node. Returns whether the listener wants the steps that the node takes for it.
     fn on_request(&self) -> bool;
 
-    /// The node has said what it has done for a request.
+    /// Receives the steps that the node has taken for a request.
     fn on_steps(&self, timeline: Timeline);
 
     /// Waits for a reply that may take minutes. Returns `None` as soon as the listener begins to stop.
@@ -173,7 +173,7 @@ impl<T: Transport> Client<T> {
         self.caller.has_token()
     }
 
-    /// What the node remembers of a key for retries. The keys of two accounts never meet.
+    /// Hashes an idempotency key, which the node remembers for retries. Equal keys of two accounts get different hashes.
     pub fn hash_idempotency_key(&self, key: &str) -> Result<u128, Failure> {
         let identity = self.identify()?;
         let account = identity.account().map(|account| account.name.as_str());
@@ -203,7 +203,7 @@ impl<T: Transport> Client<T> {
         Ok(self.entered(held))
     }
 
-    /// Admits a request that waits for changes. It is no request in progress: it costs the node nothing until there is a change.
+    /// Admits a request that waits for changes. It does not count as in progress, because it costs the node nothing until there is a change.
     pub fn enter_feed(&self) -> Result<Entered, Refusal> {
         self.gateway.gate.feed().map(|held| self.entered(held))
     }
@@ -331,7 +331,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Whether the node is ready, and what its operator should know. Everybody may ask, but strangers learn no more than yes or no.
+    /// Whether the node is ready, and what its operator should know. Everybody may ask, but clients without credentials learn only yes or no.
     pub async fn readiness(&self) -> Result<Option<String>, Refusal> {
         let is_known = self.is_known();
         match self.without_steps(self.gateway.service.call(Request::Ready).await) {

@@ -1,4 +1,4 @@
-//! What requests about keys need that the node does not do in one step: conditions on dates, and refusals that must spare retries.
+//! Helpers for requests about keys that take several steps: conditions on dates, and refusals that do not apply to retries.
 
 use std::rc::Rc;
 
@@ -134,8 +134,9 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Refuses a transaction with one line because of the time, or of what the key holds now, unless it is the retry of one that was done.
-    /// Then this returns the answer that the node remembers. The line gets a condition that never holds, so nothing is written.
+    /// Returns the remembered answer if this transaction of one line is the retry of one that was done. Otherwise fails with `refusal`,
+    /// which is about the time or about what the key holds now. To find out, it sends the line with a condition that never holds, so
+    /// nothing is written.
     pub async fn first_answer(
         self: &Rc<Self>,
         mut transaction: Transaction,
@@ -147,7 +148,7 @@ impl<T: Transport> Client<T> {
         };
         line.condition = Some(Condition::Match(Vec::new()));
         match self.transact_line(transaction).await {
-            // It has the later revision.
+            // The node's failure has a later revision than `refusal`.
             failed @ Err(Refusal::Failed(ConditionFailed { .. })) if matches!(refusal, ConditionFailed { .. }) => {
                 failed
             }

@@ -38,7 +38,7 @@ pub enum Refusal {
     NotServing,
     /// The certificate to revoke is that of this node. The other nodes would close their links before they confirm.
     CertificateInUse,
-    /// Others have written the key until the time of a touch was over.
+    /// A touch has timed out because other clients kept writing the key.
     KeptWriting(Outcome),
     /// The node's answer does not match the request. This is a bug.
     Unexpected,

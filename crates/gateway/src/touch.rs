@@ -55,7 +55,7 @@ impl<T: Transport> Client<T> {
     pub async fn touch(self: &Rc<Self>, mut touch: Touch<'_>) -> Result<Touched, Refusal> {
         let end = Instant::now() + touch.options.timeout.unwrap_or(LONGEST);
         match self.declared(touch.address.0).await? {
-            // They have no single value to write again. Without this, the answer would depend on whether the key exists.
+            // Counters, sets and maps have no single value to write again. Without this check, the answer would depend on whether the key exists.
             Some(config) if config.conflicts.is_typed() => {
                 let bucket = touch.address.0.to_string();
                 let detail = "its keys are counters, sets or maps, and op=touch is only for values".to_owned();

@@ -17,7 +17,7 @@ use crate::{
 /// Longest time to keep discarding a client's input after its response.
 const LONGEST_LINGER: Duration = Duration::from_secs(5);
 
-/// While answers have used up their memory, a client must take some of its own within this time.
+/// While unread answers use all their memory, a connection is closed if its client reads nothing for this long.
 const LONGEST_STALL: Duration = Duration::from_secs(1);
 
 /// The time between two sweeps (a tick), and the limits in ticks.

@@ -177,7 +177,7 @@ async fn refuse(connection: &Connection, head: &Parts, body: RequestBody, refusa
         body.discard_if_short().await;
     }
     if let Some(silence) = refusal.silence() {
-        // If a refused request counted for its account, it could be the reason to refuse each later attempt.
+        // The refused request's bytes do not count for its account. Otherwise each retry could exceed the limit again.
         connection.activity.received.take();
         connection.activity.pause(silence);
     }

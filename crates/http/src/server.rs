@@ -81,8 +81,8 @@ pub async fn serve(listener: TcpListener, api: Api, shutdown: impl Future<Output
     run_until_drained(&server, accept).await;
 }
 
-/// Serves the API like [`serve`], on several threads. One more accepts the connections, and they get them in turn. So they go on
-/// while the calling thread hangs.
+/// Serves the API like [`serve`], on several threads. An extra thread accepts the connections, and gives them to the others in
+/// turn. So clients are served even while the calling thread hangs.
 ///
 /// # Errors
 /// If a thread cannot be started.

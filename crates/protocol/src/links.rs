@@ -133,7 +133,7 @@ pub struct LinkProgress {
     pub passed: Option<Passed>,
 }
 
-/// The keys that a check has found in order: all before `next_key`.
+/// The keys that a check has found equal: all before `next_key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passed {
     /// The [`LinkRecord::version`] of the link that has checked them.

@@ -1,4 +1,5 @@
-//! The engine, and the changes that are not committed to it yet. Reads see these, and a commit turns them into one batch.
+//! The engine, and the changes that are not committed to it yet. Reads see these changes, and a commit turns them into
+//! one batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,8 +1,8 @@
 //! This cluster's links, as a cluster that follows it sees them.
 //!
 //! **The rule.** A standby [may differ](SourceLink::may_differ) from its source unless a comparison has shown that it does not, and nothing else
-//! has written to it since. Otherwise a difference that nobody has looked for would pass for none. A standby with several sources cannot be
-//! compared, so it may differ if it has taken writes since its first link.
+//! has written to it since. Otherwise a standby that was never compared would count as equal. A standby with several sources cannot be compared,
+//! so it may differ if it has taken writes since its first link.
 
 use annulus_causality::Origin;
 use annulus_coordinator::Keep;

@@ -9,7 +9,7 @@ use crate::groups::Told;
 use crate::links::{CheckBasis, ClusterProgress, LinkProgress, LinkRecord};
 use crate::message::{BucketRecord, ConsumerRecord};
 
-/// The first byte of a stored link. All fields follow, as in a message. The progress of a link has this byte in data format 6.
+/// The first byte of a stored link. All fields follow, as in a message. In data format 6, a link's progress also begins with this byte.
 const WHOLE: u8 = 11;
 
 /// The first byte of a link's progress.

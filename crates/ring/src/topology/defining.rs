@@ -70,7 +70,7 @@ impl Topology {
         Some(begun)
     }
 
-    /// The placements that have got a meaning in this very topology. `before` is the one before it, or an earlier one.
+    /// The placements that this topology defines for the first time. `before` is the previous topology, or an earlier one.
     pub fn defined_since(&self, before: &Topology) -> Vec<Placement> {
         let is_new = |placement: &Placement| before.stored_rings().all(|ring| ring.copies_of(*placement) == 0);
         let new = self.ring.placements().filter(is_new);

@@ -16,9 +16,11 @@ pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// A node that takes over first waits so long for the last report of its predecessor.
 const TAKEOVER: Duration = Duration::from_millis(500);
 
-/// A node whose calls have all failed for so long leaves the link to the next one. Only its own way to the source may be broken.
+/// A node leaves the link to the next one if all its calls have failed for this long. The source may be unreachable only from
+/// this node.
 const HANDOVER: Duration = Duration::from_secs(15);
-/// It first tries each address, and so many further calls. The next node begins with full pages again, which may be what fails.
+/// Calls that must fail before a handover, in addition to one for each address. They ask for smaller pages. The next node begins
+/// with full pages again, and those may be the reason for the failures.
 const CALLS_WITH_SMALLER_PAGES: usize = 5;
 
 /// Since when all calls of a link have failed, and how many these are.

@@ -170,7 +170,7 @@ impl Store {
     }
 }
 
-/// Whether this node owns a partition in which no quorum can have consisted of lost owners alone. Reads then need nothing from other rings.
+/// Whether this node owns a partition whose lost owners were too few to form a quorum. Reads then need nothing from other rings.
 fn is_intact_owner(replica: &Replica, cluster: &Cluster, partition: PartitionId) -> bool {
     let Some(topology) = cluster.topology() else {
         return false;

@@ -7,8 +7,8 @@
 //! Comparing less is not enough. A node on an old copy takes a new incarnation, too, so incarnations alone show nothing. And an
 //! old copy may have written more batches since, so the number of its newest batch shows nothing either.
 //!
-//! An old copy recovers what it lacks, unless it is *superseded*: its node has lost data since, and has gone on. The copy may then have a write that a
-//! ballot has closed out. A join would drop that write together with the value that it had replaced. So such a directory never serves again.
+//! An old copy recovers what it lacks, unless it is *superseded*: its node has lost data since, and has gone on. The copy may then have a write that
+//! a ballot has left out. A join would drop both that write and the value that it had replaced. So such a directory never serves again.
 
 mod reports;
 
@@ -66,14 +66,14 @@ impl Store {
         self.supersede_copies(cluster);
     }
 
-    /// Copies of this directory from before now may have writes that the cluster gives up.
+    /// Records the time of a loss, so that all earlier copies of this directory are superseded. They may have writes that the cluster gives up.
     pub(super) fn supersede_copies(&mut self, cluster: &Cluster) {
         let lost_at = self.version_after(cluster, self.witness.lost_at());
         self.witness.set_lost_at(lost_at);
         records::put_lost_at(&mut self.replica, lost_at);
     }
 
-    /// This directory never serves again.
+    /// Marks this directory so that it never serves again.
     pub(crate) fn give_up(&mut self) {
         put_given_up(&mut self.replica);
         self.is_given_up = true;

@@ -143,7 +143,7 @@ impl Check {
         }
     }
 
-    /// Goes on after the keys that another check has found in order.
+    /// Resumes after the keys that an earlier check has found equal.
     pub(super) fn skip(&mut self, passed: Passed) {
         let (since, next_key) = (Some(passed.token), passed.next_key);
         (self.pass, self.tally.compared) = (Pass::At { since, next_key }, passed.compared);

@@ -22,7 +22,7 @@ pub(crate) struct Witness {
     pub(super) history_from: u64,
     /// See [`Witnessed::lost_at`].
     lost_at: u64,
-    /// The same, as the directory had it when this process started. `None` if it had no data then.
+    /// `lost_at` as it was stored when this process started. `None` if the directory had no ring then.
     opened_with: Option<u64>,
 }
 
