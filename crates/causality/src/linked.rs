@@ -145,8 +145,7 @@ impl Object {
         for (birth, mut version) in export.versions {
             // Only this cluster's clocks say which of its own versions exist.
             let is_own = birth.origin == own && !planted(Mutant::EchoApplied);
-            let is_known =
-                |birth| held.contains(&birth) || (object.has_replaced(birth) && !planted(Mutant::ReplacedReturns));
+            let is_known = |birth| held.contains(&birth) || object.has_replaced(birth);
             let is_recleared = recleared.contains(&birth);
             let is_revived = revived.contains(&birth) || (is_recleared && (is_own || object.has_replaced(birth)));
             let is_new = !(is_own || is_known(birth) || is_known(birth.of_copy()));
@@ -299,7 +298,7 @@ impl Object {
         }
         let is_dead = |dot, birth| {
             let is_spared = replaced.is_revived(dot) && !dead_again.contains(&birth);
-            replaced.births.contains(birth) && !is_spared && !planted(Mutant::ReplacedReturns)
+            replaced.births.contains(birth) && !is_spared
         };
         self.versions
             .retain(|(dot, version)| !version.birth().is_some_and(|birth| is_dead(*dot, birth)));

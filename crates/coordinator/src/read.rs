@@ -124,12 +124,7 @@ impl ReadRound {
         let mut missing = 0;
         for (&owner, &reachable) in who.owners.iter().zip(who.reachable) {
             if owner != who.me && !reachable {
-                match who.fallbacks.get(missing) {
-                    Some(&fallback) if mode == Mode::Sloppy && planted(Mutant::HintCountsForRead) => {
-                        quorum.ask(owner, fallback);
-                    }
-                    _ => quorum.exclude(owner),
-                }
+                quorum.exclude(owner);
                 missing += 1;
             }
         }
@@ -314,9 +309,6 @@ impl ReadRound {
         if let Some(place) = self.hints.iter().position(|&fallback| fallback == from) {
             debug_assert!(self.mode == Mode::Sloppy, "a strict read asks no fallback");
             self.hints.swap_remove(place);
-            if planted(Mutant::HintCountsForRead) {
-                self.quorum.answer(from);
-            }
             self.note_hinted(&object);
             self.merge(object);
             self.recheck_same(steps);

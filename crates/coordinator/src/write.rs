@@ -273,7 +273,7 @@ impl WriteRound {
         match self.fallbacks.pop() {
             Some(fallback) => {
                 debug_assert!(!(fallback == self.me && self.me_is_owner), "an owner keeps no hint");
-                if self.mode == Mode::Sloppy || planted(Mutant::StrictCountsFallbacks) {
+                if self.mode == Mode::Sloppy {
                     self.quorum.ask(owner, fallback);
                 }
                 steps.push(if fallback == self.me {

@@ -26,21 +26,13 @@ mutants! {
     AcknowledgeBeforeSync,
     /// A node treats a failed sync as successful.
     FailedSyncIgnored,
-    /// Hints count towards a read's `r`.
-    HintCountsForRead,
     /// Two answers from the same node count as answers from two nodes.
     SameNodeTwice,
     /// A quorum succeeds with one answer too few.
     QuorumOffByOne,
-    /// Fallbacks count towards strict quorums.
-    StrictCountsFallbacks,
     /// An owner with an equal digest is not asked again, although another replica returned a version that the digest did not
     /// cover.
     SameMeansNothingSeen,
-    /// An owner confirms the digest that a key had before it was written.
-    DigestOutlivesWrite,
-    /// A restarted node keeps its old incarnation, and so allocates the same dots twice.
-    IncarnationReused,
     /// Every coordinator that executes a forwarded write allocates a new dot for it.
     DotForEachAttempt,
     /// A replica adds the whole context of a delta to its clock, not only the delta's dots.
@@ -55,12 +47,6 @@ mutants! {
     ForeignContextAccepted,
     /// A write whose coordinator became unreachable is reported as not written.
     LostAttemptForgotten,
-    /// A late answer to one attempt ends another attempt on the same node.
-    LateAnswerEndsAnotherAttempt,
-    /// Conditions of writes are not checked.
-    GuardIgnored,
-    /// A delete without a token removes only what its coordinator knows.
-    DeletesOnlyKnown,
     /// A node that reaches no other member accepts tokens.
     TokenTrustedAlone,
     /// A hint is deleted when it is sent, not when the owner has stored it.
@@ -79,10 +65,6 @@ mutants! {
     ExpiryForgotten,
     /// A read does not check what its session has already seen.
     SessionIgnored,
-    /// A session that has forgotten what it had seen does not ask more owners.
-    ForgottenIgnored,
-    /// While the ring changes, a session that has forgotten what only one owner may have asks only the owners of one ring.
-    ForgottenInOtherRing,
     /// The coordinator of a counter treats the totals of other nodes as its own.
     CounterFoldsOthers,
     /// A fallback adds to any of its totals for which it still has a hint, not only to the last one.
@@ -97,38 +79,26 @@ mutants! {
     ClosedUnheard,
     /// Finished incarnations are closed although the owners do not have the same writes of them.
     ClosedUnequal,
-    /// A counter's new window includes what its coordinator has added in the former one.
-    ExpiredTotalAddedTo,
     /// Each increment prolongs the window of its counter.
     WindowProlonged,
-    /// If the coordinator of an operation, such as an increment, is lost or slow, another node executes the operation again.
-    OperationTakenOver,
     /// A node trusts an old copy of its data directory, although its peers know that it had newer data.
     OldDiskTrusted,
     /// A restarted node acts in the epoch that its disk knows, although the cluster may have left it.
     OldEpochTrusted,
-    /// A restarted node counts in strict reads before it has caught up with any other owner.
-    SilenceConfirms,
     /// A recovering owner answers the ballot about finished incarnations, although it still lacks some writes.
     CountedInRecovery,
     /// A node uses its own clock for timestamps, even if a majority of the members agree on another time.
     OwnClockTrusted,
     /// When partitions are halved, a node forgets which dots it has given to writes that it does not store.
     CountersLostInHalves,
-    /// A scan of a partition also returns the objects of other branches of its placement.
-    BranchesMixed,
     /// What a session has seen before a split does not count in the new branch.
     SessionLostInSplit,
     /// While a bucket gets or gives up regions, a write counts the owners of both rings by the same level.
     OneLevelForBothRings,
     /// The parts of a split count their dots alone, although some nodes have not split yet.
     UnsplitPeerForgotten,
-    /// When a move is cancelled, the parts of its split go back to one clock.
-    SplitUndone,
     /// The parts of a split do not inherit the recovery of the whole.
     SplitEndsRecovery,
-    /// A new owner of a partition serves it without having copied its data.
-    GainedTrusted,
     /// A ring change enters its next stage although some nodes do not know the present one.
     StageTooEarly,
     /// A node that deletes the objects of its former partitions also deletes new writes of other ones.
@@ -145,12 +115,8 @@ mutants! {
     ForeignMetadataTaken,
     /// The only owner that stays does not check its records before the others delete theirs.
     LastCopyTrusted,
-    /// When a partition loses copies, the owners that stay do not ask those that leave.
-    StayingTrusted,
     /// A node answers requests from epochs that all members have left.
     OldEpochAccepted,
-    /// A change feed reads a log from which older records are gone.
-    TrimmedLogRead,
     /// A change feed continues at a node from a place that it has not reached there.
     CoverAssumed,
     /// A change feed leaves a key out because of a later write that is not in the log yet.
@@ -171,8 +137,6 @@ mutants! {
     AddressTrusted,
     /// A change feed does not notice that a partition was streamed, which brings no names of deleted keys.
     StreamedKeysForgotten,
-    /// Finished incarnations are closed while a whole region is away, which may lack some of their writes.
-    ClosedWithoutRegion,
     /// Answers from other regions count towards a local quorum.
     CrossRegionCountsAsNear,
     /// Fallbacks keep hints for owners in other regions.
@@ -197,16 +161,12 @@ mutants! {
     EchoApplied,
     /// A cluster does not pass on to a key's origin what it has got from a third cluster.
     NewsTakenForEcho,
-    /// A version that was replaced is stored again when a linked cluster sends it.
-    ReplacedReturns,
     /// A cluster that never had a version does not pass its delete on.
     DeleteNotPassedOn,
     /// A deleted key is forgotten before all linked clusters have confirmed the delete.
     DeleteForgottenEarly,
     /// A counter's total from a linked cluster counts twice if two coordinators have stored it.
     TotalCountsTwice,
-    /// A node adds an increment to a total from a linked cluster, because it has stored that total under its own dot.
-    ForeignTotalAddedTo,
     /// A link that copies a bucket again does not ask for the keys that only its own cluster has.
     HeldKeysNotAsked,
     /// A standby takes clients' writes.
@@ -217,8 +177,6 @@ mutants! {
     LossNotAnnounced,
     /// A link that is added again takes all losses of its source for checked.
     LossForgottenWithLink,
-    /// A bucket that becomes a standby is not compared with its source.
-    StandbyNotCompared,
     /// A repair keeps a lost total of a counter beside one that includes a part of it.
     LostTotalCountsTwice,
     /// The total of a strong counter does not name its first increment, so a follower's delete does not last.
@@ -255,8 +213,6 @@ mutants! {
     VoteBeforeSync,
     /// A node keeps its votes in groups, although it knows that its disk is an old copy.
     OldVoterTrusted,
-    /// A follower takes a snapshot without the data that it stands for, and believes that it has that.
-    SnapshotWithoutData,
     /// A retry with an idempotency key is carried out again.
     RetryDoneAgain,
     /// A leader ends a value by its wall clock alone.

@@ -81,10 +81,7 @@ impl Cluster {
     ) -> Result<(Cluster, u64), OpenError> {
         let memory = Memory::load(records)?;
         let me = NodeId::of(&settings.name);
-        let incarnation = match memory.incarnation {
-            used if used > 0 && planted(Mutant::IncarnationReused) => used,
-            used => next_incarnation(used, now.wall_millis, rng.random()),
-        };
+        let incarnation = next_incarnation(memory.incarnation, now.wall_millis, rng.random());
         let secret = memory.secret.unwrap_or_else(|| Secret::new(rng.random()));
         records::put_incarnation(records, incarnation);
         records::put_secret(records, &secret);

@@ -299,9 +299,7 @@ impl<E: Engine> Replica<E> {
             let frame = record::seal_sized(Space::Object, key, 64 + sizes.sum::<usize>(), |out| after.encode(out));
             self.spares.stage(&mut self.disk, key, &after, &frame);
             self.stage_record(key.clone(), Some(frame));
-            if !planted(Mutant::DigestOutlivesWrite) {
-                self.remember_digest(key, &after);
-            }
+            self.remember_digest(key, &after);
         }
         let range = (
             partition,
@@ -321,7 +319,7 @@ impl<E: Engine> Replica<E> {
         *self.recent.get_mut() = None;
         self.shelf.on_changed(&self.layout, &key);
         // The key of a damaged record may be too short.
-        if key.len() >= SCOPE_OFFSET && !planted(Mutant::DigestOutlivesWrite) {
+        if key.len() >= SCOPE_OFFSET {
             self.digests.forget(position_of(&key));
         }
         match frame {

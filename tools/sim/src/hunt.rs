@@ -145,7 +145,6 @@ fn scope(mutant: Mutant) -> Scope {
     }
     let (faults, workloads, nodes): (&[&str], &[&str], _) = match mutant {
         Mutant::SameMeansNothingSeen => (&["isolate", "no-catch-up"], &["cycles"], Some(3)),
-        Mutant::DigestOutlivesWrite => (&["isolate", "no-catch-up"], &["registers"], Some(3)),
         Mutant::SameNodeTwice => (&["isolate", "no-catch-up", "twice"], &["cycles"], Some(3)),
         Mutant::TrustedAfterOne => (
             &["crossed", "no-catch-up"],
@@ -168,13 +167,11 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::OvertakenCommandApplied => (&["redeclared"], &["registers"], Some(3)),
         Mutant::SealIgnored => (&["redeclared"], &["registers"], Some(3)),
         Mutant::MissedDeleteUnexplained => (&["questions", "isolate", "no-catch-up"], &["cycles"], Some(3)),
-        Mutant::ForgottenInOtherRing => (&["undone"], &["sessions"], Some(5)),
-        Mutant::ForgottenIgnored => (&["isolate", "no-catch-up"], &["sessions"], Some(3)),
         Mutant::SloppyByDefault => (&["isolate"], &["own-keys"], Some(5)),
         Mutant::ListingAsksOne => (&["isolate", "no-catch-up"], &["listings"], Some(3)),
         Mutant::SecondWinner => (&["one-way", "pause", "bridge"], &["counters"], Some(3)),
         Mutant::DoubtForgottenByRestart => (&["old-copy-alone", "isolate", "no-catch-up"], &["own-keys"], Some(3)),
-        Mutant::DeletesOnlyKnown | Mutant::MissedVersionStays => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
+        Mutant::MissedVersionStays => (&["isolate", "no-catch-up"], &["own-keys"], Some(3)),
         Mutant::ClosedUnheard => (
             &["isolate", "blackout", "no-handoff"],
             &["registers", "churn", "lww"],
@@ -190,34 +187,22 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::RemovalSentAlone => (&["isolate", "reset", "no-catch-up"], &["carts"], Some(3)),
         Mutant::SupersededDiskServes => (&["missed-ballot"], &["carts"], Some(5)),
         Mutant::NothingDeducted => (&["isolate"], &["tallies"], Some(3)),
-        Mutant::ExpiredTotalAddedTo | Mutant::WindowProlonged => (&["slow-link"], &["tallies"], None),
+        Mutant::WindowProlonged => (&["slow-link"], &["tallies"], None),
         Mutant::GainedAfterOne | Mutant::LeavingNotAsked => (&["lone-writes"], &["registers", "own-keys"], Some(5)),
         Mutant::NothingTakenBack => (&["undone"], &["registers", "own-keys"], Some(7)),
         Mutant::CopiesNotGivenBack => (&["last-copies"], &["registers", "own-keys"], Some(5)),
         Mutant::ForeignMetadataTaken => (&["forked-ring"], &["registers", "own-keys"], Some(4)),
         Mutant::LastCopyTrusted => (&["damaged-move"], &["own-keys"], Some(3)),
-        Mutant::StayingTrusted => (&["fewer-copies"], &["own-keys", "registers"], Some(6)),
-        Mutant::GainedTrusted => (
-            &["ring-change", "isolate", "no-catch-up"],
-            &["registers", "churn"],
-            Some(5),
-        ),
         Mutant::NewWritesDiscarded => (
             &["ring-change", "slow-disk"],
             &["registers", "churn", "own-keys"],
             Some(5),
         ),
         Mutant::CountersLostInHalves => (&["halving"], &["own-keys", "churn"], None),
-        Mutant::BranchesMixed => (&["moved-bucket"], &["own-keys", "registers", "churn"], Some(4)),
         Mutant::SessionLostInSplit => (&["moved-bucket", "no-catch-up", "isolate"], &["sessions"], Some(3)),
         Mutant::OneLevelForBothRings => (&["moved-bucket", "slow-link"], &["registers"], Some(6)),
         Mutant::UnsplitPeerForgotten => (
             &["moved-bucket", "slow-link", "isolate"],
-            &["registers", "own-keys", "churn"],
-            Some(3),
-        ),
-        Mutant::SplitUndone => (
-            &["moved-bucket", "isolate", "no-catch-up"],
             &["registers", "own-keys", "churn"],
             Some(3),
         ),
@@ -228,7 +213,6 @@ fn scope(mutant: Mutant) -> Scope {
         ),
         Mutant::StageTooEarly => (&["ring-change", "isolate"], &["registers", "churn"], Some(5)),
         Mutant::OldEpochAccepted => (&["ring-change", "pause"], &["listings"], Some(5)),
-        Mutant::TrimmedLogRead => (&["isolate"], &["own-keys", "listings"], Some(3)),
         Mutant::CoverAssumed => (
             &["bridge", "no-handoff", "partition"],
             &["own-keys", "registers"],
@@ -246,7 +230,6 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::HiddenChangesLeftOut | Mutant::UndoTrustsBackup => (&["slow-link"], &["own-keys", "churn"], Some(3)),
         Mutant::AddressTrusted => (&["astray"], &["registers"], None),
         Mutant::StreamedKeysForgotten => (&["ring-change"], &["own-keys"], Some(5)),
-        Mutant::ClosedWithoutRegion => (&["region-away"], &["registers", "own-keys"], Some(6)),
         Mutant::CrossRegionCountsAsNear => (&["isolate", "slow-disk"], &["registers"], Some(6)),
         // Some nodes of the region must be no owners.
         Mutant::CrossRegionHints => (&["region-away"], &["registers"], Some(8)),
@@ -255,10 +238,7 @@ fn scope(mutant: Mutant) -> Scope {
         _ => (&[], &[], None),
     };
     let shape = match mutant {
-        Mutant::EchoApplied | Mutant::TotalCountsTwice | Mutant::ForeignTotalAddedTo | Mutant::DeleteForgottenEarly => {
-            Some(Shape::Pair)
-        }
-        Mutant::ReplacedReturns => Some(Shape::Mesh),
+        Mutant::EchoApplied | Mutant::TotalCountsTwice | Mutant::DeleteForgottenEarly => Some(Shape::Pair),
         Mutant::StrongTotalBeginsAnew | Mutant::CopyAddedToOriginal => Some(Shape::Hub),
         Mutant::DeleteNotPassedOn | Mutant::NewsTakenForEcho => Some(Shape::Cycle),
         Mutant::HeldKeysNotAsked
@@ -268,7 +248,6 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::ClosedSpanBelieved
         | Mutant::LossNotAnnounced
         | Mutant::LossForgottenWithLink
-        | Mutant::StandbyNotCompared
         | Mutant::LostTotalCountsTwice
         | Mutant::DeleteMissesLostValue
         | Mutant::DrainedEarly
@@ -282,20 +261,14 @@ fn scope(mutant: Mutant) -> Scope {
     };
     let is_about_feeds = matches!(
         mutant,
-        Mutant::TrimmedLogRead
-            | Mutant::CoverAssumed
-            | Mutant::StreamedKeysForgotten
-            | Mutant::BusyKeySkipped
-            | Mutant::DeadlineOutlivesRequest
+        Mutant::CoverAssumed | Mutant::StreamedKeysForgotten | Mutant::BusyKeySkipped | Mutant::DeadlineOutlivesRequest
     );
     let is_about_regions = matches!(
         mutant,
-        Mutant::ClosedWithoutRegion
-            | Mutant::CrossRegionCountsAsNear
+        Mutant::CrossRegionCountsAsNear
             | Mutant::CrossRegionHints
             | Mutant::CrossesForEachOwner
             | Mutant::RestartForgetsLag
-            | Mutant::StayingTrusted
             | Mutant::OneLevelForBothRings
     );
     let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
@@ -338,7 +311,6 @@ fn strong_scope(mutant: Mutant) -> Option<Scope> {
         Mutant::PendingIgnored => (&["slow-disk"], Work::Transfers),
         Mutant::VoteBeforeSync => (&["blackout", "slow-disk"], Work::Registers),
         Mutant::OldVoterTrusted => (&["old-vote"], Work::Registers),
-        Mutant::SnapshotWithoutData => (&["wipe", "stop"], Work::Registers),
         Mutant::RetryDoneAgain => (&["lost-answer"], Work::Counters),
         Mutant::LockEndsEarly => (&["clock-jump"], Work::Locks),
         Mutant::VotersNotMoved => (&["moved-voters"], Work::Registers),

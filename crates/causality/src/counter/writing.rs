@@ -42,9 +42,7 @@ impl Writer<'_> {
         let mut replaced = self.own_totals(&inherited);
         replaced.retain(|held| held.total.end.is_some() == end.is_some());
         let outgrown = self.key.outgrown_totals();
-        let is_counted = |held: &&Held<'_>| {
-            !outgrown.contains(held.dot) && (!held.version.is_expired(now) || planted(Mutant::ExpiredTotalAddedTo))
-        };
+        let is_counted = |held: &&Held<'_>| !outgrown.contains(held.dot) && !held.version.is_expired(now);
         let counted = || replaced.iter().filter(is_counted).map(|held| held.total);
         let total = NewTotal {
             first: counted().map(|total| total.first).min(),
@@ -235,7 +233,7 @@ impl Writer<'_> {
         self.key
             .totals()
             // A total from another cluster has a dot of the node that stored it. But only its origin adds to it.
-            .filter(|held| held.total.origin.is_none() || planted(Mutant::ForeignTotalAddedTo))
+            .filter(|held| held.total.origin.is_none())
             .filter(|held| !held.total.is_reset() && is_own(held))
             .collect()
     }

@@ -73,9 +73,7 @@ impl Catalog {
     }
 
     pub(crate) fn is_sole_standby(&self, link: &BucketLink) -> bool {
-        link.role == LinkRole::Standby
-            && self.links().of_bucket(&link.bucket).count() == 1
-            && !planted(Mutant::StandbyNotCompared)
+        link.role == LinkRole::Standby && self.links().of_bucket(&link.bucket).count() == 1
     }
 
     /// The last token that a link of this bucket, present or removed, has got from this origin.

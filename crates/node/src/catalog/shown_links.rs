@@ -93,7 +93,7 @@ impl Catalog {
 
     /// Whether a standby may differ from its source without its link noticing that.
     pub(crate) fn is_unchecked(&self, link: &BucketLink, progress: &LinkProgress) -> bool {
-        let is_compared = self.equal_as(link, progress).is_some() || planted(Mutant::StandbyNotCompared);
+        let is_compared = self.equal_as(link, progress).is_some();
         let is_unwritten_hub = || {
             self.has_other_source(progress)
                 && (self.is_standby_since_first_link(&link.bucket) || planted(Mutant::HubBelieved))

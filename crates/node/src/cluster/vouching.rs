@@ -152,6 +152,6 @@ impl Cluster {
         self.vouches.is_safe = true;
         let has_asked_all = self.is_epoch_confirmed() && self.members_if_all_reachable().is_some();
         // After a restore, all members are not enough: the ring of the old copy may lack some.
-        (was_restored || !has_asked_all || is_followed()) && !planted(Mutant::IncarnationReused)
+        was_restored || !has_asked_all || is_followed()
     }
 }

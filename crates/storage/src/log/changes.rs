@@ -110,7 +110,7 @@ impl<E: Engine> Changes<'_, E> {
         self.disk.check()?;
         let end = self.log.end();
         let is_trimmed = from.batch <= self.log.history.trimmed_to() || from > end;
-        if is_trimmed && !planted(Mutant::TrimmedLogRead) {
+        if is_trimmed {
             return Ok(None);
         }
         let scope = [bucket.as_str().as_bytes(), &[0], prefix].concat();
@@ -122,7 +122,7 @@ impl<E: Engine> Changes<'_, E> {
         let (mut looks, mut has_all, mut next) = (0, true, from.batch);
         let mut visit = |batch: LogBatch| {
             // Batches have consecutive numbers.
-            has_all &= batch.number == next || planted(Mutant::TrimmedLogRead);
+            has_all &= batch.number == next;
             next = batch.number + 1;
             if !has_all {
                 return ControlFlow::Break(());
@@ -160,7 +160,7 @@ impl<E: Engine> Changes<'_, E> {
         };
         log::read_since(self.disk.engine(), from.batch - 1, &mut visit)?;
         let reaches_end = !found.is_complete || next == end.batch;
-        Ok((has_all && reaches_end || planted(Mutant::TrimmedLogRead)).then_some(found))
+        Ok((has_all && reaches_end).then_some(found))
     }
 
     /// The last change of a key that is not committed yet. Reads show it already, and the log will name it with the next batch.

@@ -140,12 +140,6 @@ impl<E: Engine> Replica<E> {
         }
         result
     }
-
-    /// Adds the dots of a frontier without their writes. Only a planted bug does that.
-    #[doc(hidden)]
-    pub fn assume(&mut self, group: Group, frontier: &Frontier) {
-        self.join_clock(group.partition(self.layout.partitions()), &frontier.dots(group));
-    }
 }
 
 fn entry_key(group: Group, sequence: u64) -> Bytes {

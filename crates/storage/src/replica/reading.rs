@@ -125,7 +125,7 @@ impl<E: Engine> Replica<E> {
         until: &Bytes,
         max_bytes: usize,
     ) -> Result<Frames, EngineError> {
-        let is_wanted = |placement| placement == partition.placement || planted(Mutant::BranchesMixed);
+        let is_wanted = |placement| placement == partition.placement;
         self.frames_of(&is_wanted, from, until, max_bytes)
     }
 

@@ -355,7 +355,6 @@ fn with_a_lone_write(address: &Address) -> (Replica<MemoryEngine>, Replica<Memor
     (restored, other)
 }
 
-
 #[test]
 fn a_late_write_that_was_closed_out_replaces_nothing_although_it_brings_a_sibling() {
     let address = address_of("k");

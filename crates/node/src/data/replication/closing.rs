@@ -208,8 +208,7 @@ impl Closing {
                 let is_frozen = cx.store.frozen.covers(from, below);
                 // Until this node has caught up, it may lack some of the dots. So it does not answer, and is asked again.
                 let has_caught_up = cluster.is_epoch_confirmed() && cx.store.confirmation.is_complete();
-                let is_complete =
-                    has_caught_up || planted(Mutant::CountedInRecovery) || planted(Mutant::ClosedWithoutRegion);
+                let is_complete = has_caught_up || planted(Mutant::CountedInRecovery);
                 if same_ring
                     && is_frozen
                     && is_complete
@@ -324,10 +323,7 @@ impl Closing {
         for (partition, by_owner) in hashes {
             let owners = topology.preference_list(*partition).owners;
             let first = by_owner.values().next();
-            let is_left_out = |owner: &NodeId| planted(Mutant::ClosedWithoutRegion) && !asked.contains(owner);
-            let all_same = owners
-                .iter()
-                .all(|owner| by_owner.get(owner) == first || is_left_out(owner));
+            let all_same = owners.iter().all(|owner| by_owner.get(owner) == first);
             if all_same || planted(Mutant::ClosedUnequal) {
                 for owner in owners {
                     close.entry(*owner).or_default().push(*partition);
@@ -361,10 +357,7 @@ impl Requests {
 
 /// The nodes that a ballot asks: all members, and the others that can be reached. `None` if a member cannot be reached.
 fn nodes_to_ask(cluster: &Cluster) -> Option<BTreeSet<NodeId>> {
-    let members = cluster.members_if_all_reachable();
-    let without_region = || planted(Mutant::ClosedWithoutRegion).then(|| cluster.reachable_peers());
-    let mut nodes = members.or_else(without_region)?;
-    nodes.insert(cluster.me());
+    let mut nodes = cluster.members_if_all_reachable()?;
     nodes.extend(cluster.reachable_nodes());
     Some(nodes)
 }
@@ -411,7 +404,7 @@ pub(super) fn adopt_closed(
     theirs: &CausalContext,
     contents: u64,
 ) {
-    let is_equal = store.replica.contents_hash(partition) == contents || planted(Mutant::ClosedWithoutRegion);
+    let is_equal = store.replica.contents_hash(partition) == contents;
     if is_equal && store.has_complete_clock(cluster, partition) && theirs.spans().any(|span| span.is_closed()) {
         let closed = closed_and_finished(cluster, theirs);
         debug_assert!(!closes_too_much(cluster, &closed), "a running incarnation stays open");

@@ -72,8 +72,9 @@ impl Attempts {
         self.may_have_written |= reply.as_ref().is_some_and(|reply| !wrote_nothing(reply));
         let ends_all = reply.as_ref().is_some_and(|reply| !is_refusal(reply));
         for attempts in [&mut self.pending, &mut self.lost] {
-            let is_it = |attempt: &Attempt| attempt.number == number || planted(Mutant::LateAnswerEndsAnotherAttempt);
-            let answered = attempts.iter().find(|attempt| attempt.node == node && is_it(attempt));
+            let answered = attempts
+                .iter()
+                .find(|attempt| attempt.node == node && attempt.number == number);
             let Some(answered) = answered.copied() else { continue };
             attempts.retain(|attempt| {
                 if ends_all {

@@ -62,10 +62,7 @@ impl Hearing {
                 .missed
                 .iter()
                 .all(|object| object.touches_of(&write.covers).is_empty()),
-            Promise::ReplacesEarlier => {
-                planted(Mutant::MissedVersionStays)
-                    || (planted(Mutant::DeletesOnlyKnown) && own_version(&write.delta).is_none())
-            }
+            Promise::ReplacesEarlier => planted(Mutant::MissedVersionStays),
             Promise::OnlyWinner(_) => planted(Mutant::SecondWinner),
             Promise::Touches(checked) => !self
                 .missed

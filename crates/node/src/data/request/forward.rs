@@ -90,7 +90,7 @@ impl ForwardWork {
 
     /// Whether the request must not be begun twice, because each coordinator would add its own result.
     fn must_not_begin_twice(&self) -> bool {
-        matches!(self.request.operation, Operation::Change { .. }) && !planted(Mutant::OperationTakenOver)
+        matches!(self.request.operation, Operation::Change { .. })
     }
 
     /// Whether the request must not be begun again. Then only the nodes that were asked before may be asked for its result.

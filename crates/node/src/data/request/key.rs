@@ -415,7 +415,7 @@ fn options_of_first_read(
     // they do not answer in time, and says so.
     let now = cluster.now();
     let left = options.deadline.saturating_duration_since(now);
-    if write.value.is_none() && !planted(Mutant::DeletesOnlyKnown) {
+    if write.value.is_none() {
         let deadline = match options.mode {
             Mode::Sloppy => now + left / 2,
             Mode::Strict => options.deadline,

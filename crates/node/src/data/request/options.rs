@@ -177,17 +177,14 @@ impl ResolvedOptions {
         partition: PartitionId,
     ) -> ResolvedOptions {
         // A read can see a write that has reached only the owners of one ring, and the next read may use the other ring.
-        let reads_both_rings = forgotten == Some(Spread::Somewhere) && !planted(Mutant::ForgottenInOtherRing);
+        let reads_both_rings = forgotten == Some(Spread::Somewhere);
         let others = if reads_both_rings {
             cluster.ring.owners_of_other_rings(partition).len()
         } else {
             0
         };
         let owners = u8::try_from(cluster.ring.owner_count(partition) + others).unwrap_or(u8::MAX);
-        let least = match forgotten {
-            Some(spread) if !planted(Mutant::ForgottenIgnored) => spread.required(owners),
-            _ => 0,
-        };
+        let least = forgotten.map_or(0, |spread| spread.required(owners));
         if least == 0 {
             return self;
         }

@@ -464,7 +464,7 @@ impl Requests {
         let context = match write.context {
             // An earlier attempt has checked the condition and written. The client has not seen what came after that.
             sent if is_written => sent,
-            _ if !is_met && !planted(Mutant::GuardIgnored) => {
+            _ if !is_met => {
                 let region = regions_answering(cluster, address.partition, read.round.quorum());
                 return self.reply(cx, requester, Err(Failure::ConditionFailed { etag, region }));
             }

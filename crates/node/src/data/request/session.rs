@@ -147,7 +147,7 @@ fn open_session<'a>(
         None => Session::default(),
         Some(token) => Session::open(&cluster.formed()?.key, token).map_err(|error| invalid(&error))?,
     };
-    if session.forgotten() == Some(Spread::Nowhere) && !planted(Mutant::ForgottenIgnored) {
+    if session.forgotten() == Some(Spread::Nowhere) {
         let detail = "the session is over: its token had no room left for writes that only fallbacks had".to_owned();
         return Err(Failure::InvalidSession { detail });
     }

@@ -52,7 +52,7 @@ enum Form {
 
 impl StrongWork {
     fn may_repeat(&self) -> bool {
-        !self.transaction.writes() || self.transaction.idempotency.is_some() || planted(Mutant::OperationTakenOver)
+        !self.transaction.writes() || self.transaction.idempotency.is_some()
     }
 
     /// The awaited answer may never come.

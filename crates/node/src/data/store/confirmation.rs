@@ -278,7 +278,7 @@ impl Confirmation {
         owners: u8,
         counted: Counted,
     ) -> bool {
-        if !cluster.is_epoch_confirmed() && !planted(Mutant::SilenceConfirms) {
+        if !cluster.is_epoch_confirmed() {
             return false;
         }
         let (Some(state), Some(topology)) = (self.unconfirmed.get(&partition), cluster.topology()) else {
@@ -292,7 +292,7 @@ impl Confirmation {
         }
         let list = topology.preference_list(partition);
         let caught = state.caught.iter().filter(|owner| list.is_owner(**owner)).count();
-        state.counts || caught >= usize::from(owners) || planted(Mutant::SilenceConfirms)
+        state.counts || caught >= usize::from(owners)
     }
 }
 
@@ -310,7 +310,7 @@ impl Store {
         cluster.is_epoch_confirmed()
             && cluster.ring.owns(partition)
             && !self.replica.is_recovering(partition)
-            && (self.confirmation.is_confirmed(partition) || planted(Mutant::ClosedWithoutRegion))
+            && self.confirmation.is_confirmed(partition)
     }
 
     /// Whether this node may coordinate writes to a partition. It must have caught up with another owner to know what a write

@@ -52,10 +52,7 @@ impl Store {
         // An heir makes up for an owner that leaves. The change must not wait for other owners, because their disks may be full.
         // Strong buckets need no heirs: their logs bring all writes.
         let inherits = |partition: PartitionId| {
-            let is_heir = || {
-                cluster.ring.gains(partition)
-                    || (before.takes_over(cluster.me(), partition) && !planted(Mutant::StayingTrusted))
-            };
+            let is_heir = || cluster.ring.gains(partition) || before.takes_over(cluster.me(), partition);
             let has_leaver = || {
                 topology
                     .leaving_owners(partition)
@@ -81,7 +78,7 @@ impl Store {
         let held = cluster.ring.held();
         let takes_over = |partition: &PartitionId| {
             let is_due = |topology: &Topology| topology.takes_over(cluster.me(), *partition);
-            cluster.topology().is_some_and(is_due) && !is_due(before) && !planted(Mutant::StayingTrusted)
+            cluster.topology().is_some_and(is_due) && !is_due(before)
         };
         let taken_over: Vec<PartitionId> = held.iter().copied().filter(takes_over).collect();
         // If this node is now the only owner, there is nobody left to catch up with.
@@ -95,10 +92,8 @@ impl Store {
         {
             if is_new || !before.is_holder(cluster.me(), whole(partition)) {
                 self.drop_given_up_writes(topology, outbox, partition);
-                if !planted(Mutant::GainedTrusted) {
-                    self.recover(cluster, outbox, partition);
-                }
-            } else if writes_begin && !cluster.ring.owns(partition) && !planted(Mutant::GainedTrusted) {
+                self.recover(cluster, outbox, partition);
+            } else if writes_begin && !cluster.ring.owns(partition) {
                 // Old owners may have acknowledged writes among themselves until they knew this epoch.
                 self.confirmation.unconfirm(cluster, partition);
             } else if has_new_sources && is_intact_owner(&self.replica, cluster, partition) {
@@ -219,9 +214,5 @@ fn has_handed_over(before: &Topology, now: &Topology, node: NodeId) -> bool {
 }
 
 fn dividing_of(topology: &Topology) -> Option<Dividing> {
-    if planted(Mutant::SplitUndone) && topology.past().last().is_some_and(|change| change.is_cancelled) {
-        let (from, shares_clocks) = (topology.ring().partitions().original(), true);
-        return Some(Dividing { from, shares_clocks });
-    }
     topology.dividing().filter(|_| !planted(Mutant::UnsplitPeerForgotten))
 }

@@ -203,13 +203,12 @@ pub(super) fn found(version: Version, config: &BucketConfig) -> LineResult {
 }
 
 fn holds(condition: &Condition, revision: Option<u64>) -> bool {
-    let holds = match condition {
+    match condition {
         Condition::Match(tags) => revision.is_some_and(|revision| tags.contains(&u128::from(revision))),
         Condition::Touched(tag) => revision.map(u128::from) == Some(*tag),
         Condition::Exists => revision.is_some(),
         Condition::Absent => revision.is_none(),
-    };
-    holds || planted(Mutant::GuardIgnored)
+    }
 }
 
 /// Refuses lines that do not fit the type of the bucket's keys.

@@ -291,10 +291,7 @@ impl Held {
             let frontier = Frontier::decode(&mut Reader::new(snapshot.state.clone()));
             frontier.is_ok_and(|frontier| !frontier.is_inheriting && store.copy_of(self.group).has_reached(&frontier))
         };
-        envelope.to == self.replica.id()
-            && self.replica.would_restore(snapshot)
-            && !has_data()
-            && !planted(Mutant::SnapshotWithoutData)
+        envelope.to == self.replica.id() && self.replica.would_restore(snapshot) && !has_data()
     }
 
     fn store_entries(&mut self, store: &mut Store, last_sequence: &mut u64, ready: &mut Ready) {
@@ -315,9 +312,6 @@ impl Held {
             .clone()
             .map(|state| Frontier::decode(&mut Reader::new(state)))
         {
-            if planted(Mutant::SnapshotWithoutData) {
-                store.replica.assume(group, &frontier);
-            }
             store.frontiers.set(group, frontier);
         }
         for (index, entry) in ready.appended.drain(..) {
