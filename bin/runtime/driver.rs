@@ -243,9 +243,8 @@ impl Driver<'_> {
                 duplicate.peer
             ),
             None if node.is_given_up() => {
-                "this node was declared lost, or has run on another data directory since this one. So the data in this one could bring \
-                 back what was deleted since, or erase what was kept. To use the node again, start it with an empty data directory. If it \
-                 was declared lost, also run `annulus ring add`"
+                "this node was declared lost, so its data could bring back what was deleted since. To use the node \
+                 again, start it with an empty data directory, and run `annulus ring add`"
                     .to_owned()
             }
             None => return None,

@@ -32,6 +32,7 @@ mod token;
 mod total;
 mod typed;
 mod version;
+mod void;
 
 pub use abridged::Abridged;
 pub use birth::{Birth, Origin, Reach, Replaced};
@@ -53,3 +54,4 @@ pub use typed::{
     MAX_ENTRIES, MAX_FIELD_BYTES,
 };
 pub use version::{MAX_REVISION, Version};
+pub use void::Side;

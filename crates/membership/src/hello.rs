@@ -47,8 +47,6 @@ pub struct Witnessed {
     pub incarnation: u64,
     /// The last batch that was durable on that node's disk.
     pub batch: u64,
-    /// When the node last noticed that it had lost data, as a hybrid timestamp; 0 if never. A directory from before that must not serve again.
-    pub lost_at: u64,
 }
 
 /// A node's wall clock and its latest timestamp.
@@ -181,14 +179,9 @@ impl Hello {
         self.record.encode(out);
         // Incarnations start at 1, so 0 encodes `None`.
         put_varint(out, self.seen.unwrap_or(0));
-        let Witnessed {
-            incarnation,
-            batch,
-            lost_at,
-        } = self.witnessed.unwrap_or_default();
+        let Witnessed { incarnation, batch } = self.witnessed.unwrap_or_default();
         put_varint(out, incarnation);
         put_varint(out, batch);
-        put_varint(out, lost_at);
         put_varint(out, self.clock.nanos());
         put_varint(out, self.wall.millis);
         self.wall.last_stamp.encode(out);
@@ -205,7 +198,6 @@ impl Hello {
             witnessed: Some(Witnessed {
                 incarnation: reader.varint("incarnation")?,
                 batch: reader.varint("batch")?,
-                lost_at: reader.varint("loss")?,
             })
             .filter(|witnessed| witnessed.incarnation > 0),
             clock: Instant::from_nanos(reader.varint("clock")?),

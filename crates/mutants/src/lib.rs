@@ -72,7 +72,7 @@ mutants! {
     /// A removal from a set, or an addition, covers only the versions that its coordinator still has.
     RemovalSentAlone,
     /// A disk returns with a write that was closed out, and removes the value that this write had replaced.
-    SupersededDiskServes,
+    VoidWriteReplaces,
     /// A partition ends its recovery after it has caught up with only one other owner.
     TrustedAfterOne,
     /// Finished incarnations are closed while a hint still contains one of their writes.

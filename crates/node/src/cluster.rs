@@ -26,7 +26,6 @@ pub(crate) mod vouching;
 use annulus_causality::Instant;
 use annulus_membership::{MemberRecord, Membership, Secret, next_incarnation};
 use annulus_metadata::Metadata;
-use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Member, NodeId};
 use rand::RngExt;
 use rand::rngs::StdRng;

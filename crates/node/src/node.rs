@@ -451,8 +451,7 @@ impl Node {
         self.store.failure()
     }
 
-    /// Whether the ring has gone on without this node's data, or its directory is superseded. Its process must end, and its directory never serves
-    /// again.
+    /// Whether the ring has gone on without this node's data. Its process must end, and its directory never serves again.
     pub fn is_given_up(&self) -> bool {
         self.store.is_given_up
     }

@@ -80,6 +80,8 @@ pub struct Caught {
     pub partition: PartitionId,
     /// The data, or why there is none.
     pub part: CaughtPart,
+    /// Whether the partition is recovering at the sender, which may then have writes that were closed out.
+    pub is_recovering: bool,
 }
 
 /// The missing data of one partition, or a part of it.

@@ -117,7 +117,7 @@ value::wire_enum!(Message {
     13 => Listed { request, result, behind },
     14 => HintsWait { offers },
     15 => HintsWanted { sequences },
-    16 => Hint { sequence, delta },
+    16 => Hint { sequence, delta, is_outdated },
     17 => HintTaken { sequence },
     18 => ClockHashes { durable, synced, epoch, ranges },
     19 => Clocks { answer, clocks },

@@ -469,6 +469,8 @@ pub enum Message {
         sequence: u64,
         /// The delta to join.
         delta: Arc<Delta>,
+        /// Whether the cluster has gone on without the sender's disk. The delta may then carry writes that were closed out.
+        is_outdated: bool,
     },
     /// The owner has the hint's data on disk. The fallback can delete the hint.
     HintTaken {

@@ -20,6 +20,7 @@ use crate::clocks::clock_hash;
 use crate::engine::EngineError;
 use crate::index::Liveness;
 use crate::record;
+use crate::replica::Sender;
 
 /// Default limit of hints for one owner: 256 MiB.
 pub const DEFAULT_HINT_LIMIT_BYTES: u64 = 256 << 20;
@@ -55,6 +56,8 @@ pub struct Hint {
     pub object: Object,
     /// The deadline in milliseconds since the Unix epoch. After it, the hint may be delivered to any other owner.
     pub expires_wall_ms: u64,
+    /// [`Sender::Outdated`] if it was [marked](HintsMut::mark_outdated).
+    pub sender: Sender,
 }
 
 /// A hint whose deadline has passed.
@@ -199,6 +202,11 @@ pub(crate) struct HintIndex {
     /// Keys of damaged hints, until they are dropped.
     damaged: RefCell<BTreeSet<Bytes>>,
     next_sequence: u64,
+    /// Hints with smaller numbers are *inherited*: they were on the disk when the replica was opened. They keep their numbers, so that they can be
+    /// marked as outdated later.
+    inherited_below: u64,
+    /// Hints with smaller numbers are outdated.
+    outdated_below: u64,
     pub(crate) limit_bytes: u64,
 }
 
@@ -212,6 +220,8 @@ impl Default for HintIndex {
             joins: RefCell::default(),
             damaged: RefCell::default(),
             next_sequence: 1,
+            inherited_below: 0,
+            outdated_below: 0,
             limit_bytes: DEFAULT_HINT_LIMIT_BYTES,
         }
     }
@@ -221,6 +231,35 @@ impl HintIndex {
     /// The next sequence number. None is used twice while the replica is open.
     fn next_sequence(&self) -> u64 {
         self.next_sequence
+    }
+
+    /// Call this when the replica is opened.
+    fn mark_inherited(&mut self) {
+        self.inherited_below = self.next_sequence;
+    }
+
+    fn is_inherited(&self, sequence: u64) -> bool {
+        sequence < self.inherited_below
+    }
+
+    /// The limit for [`HintIndex::mark_outdated`] that covers all inherited hints. `None` if it would mark no further hint.
+    fn end_of_inherited(&self) -> Option<u64> {
+        let sequences = self.outdated_below..self.inherited_below;
+        let mut owners = self.owners.values();
+        let has_any =
+            !sequences.is_empty() && owners.any(|(_, entries)| entries.range(sequences.clone()).next().is_some());
+        has_any.then_some(self.inherited_below)
+    }
+
+    /// Marks the hints with smaller numbers than `below`.
+    fn mark_outdated(&mut self, below: u64) {
+        self.outdated_below = below;
+        self.next_sequence = self.next_sequence.max(below);
+        self.joins.get_mut().clear();
+    }
+
+    fn is_outdated(&self, sequence: u64) -> bool {
+        sequence < self.outdated_below
     }
 
     /// Marks a sequence number as used by a damaged record.
@@ -262,7 +301,9 @@ impl HintIndex {
         let of_scope = self.by_scope.entry(scope.clone()).or_default();
         let earlier = of_scope.insert((owner, sequence), Liveness::of(&hint.delta));
         debug_assert!(earlier.is_none(), "a number names one hint of its owner");
-        if let Some(joined) = self.joins.get_mut().get_mut(&scope) {
+        if !self.is_outdated(sequence)
+            && let Some(joined) = self.joins.get_mut().get_mut(&scope)
+        {
             *joined = std::mem::take(joined).join(hint.delta.clone());
         }
         let write = hash_of_write(&scope, &hint.dots);
@@ -321,7 +362,7 @@ impl HintIndex {
         let of_owner = of_scope.range((owner, 0)..=(owner, u64::MAX)).rev();
         let mut sequences = of_owner.map(|((_, sequence), _)| *sequence).take(MAX_LOOKED_BACK);
         sequences.find(|sequence| {
-            let entry = self.entry(owner, *sequence);
+            let entry = self.entry(owner, *sequence).filter(|_| !self.is_inherited(*sequence));
             entry.is_some_and(|entry| entry.folds_by == Some(actor))
         })
     }
@@ -355,7 +396,7 @@ impl HintIndex {
         hints.map(|(.., sequence)| *sequence)
     }
 
-    /// The join of all hints for a key. `read` returns the delta of an owner's hint.
+    /// The join of all hints for a key that are not outdated. `read` returns the delta of an owner's hint.
     fn joined(
         &self,
         scope: &[u8],
@@ -365,7 +406,10 @@ impl HintIndex {
             return Ok(joined.clone());
         }
         let mut joined = Object::default();
-        for (owner, sequence) in self.of_scope(scope) {
+        for (owner, sequence) in self
+            .of_scope(scope)
+            .filter(|(_, sequence)| !self.is_outdated(*sequence))
+        {
             joined = joined.join(read(owner, sequence)?);
         }
         if self.by_scope.get(scope).is_some_and(|hints| hints.len() >= MANY_HINTS) {

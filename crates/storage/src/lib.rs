@@ -53,6 +53,7 @@ pub use replica::stream::{StreamRequest, Streamed, StreamedPart};
 pub use replica::supply::Supply;
 pub use replica::{
     Applied, ApplyError, Brings, GroupEntry, GroupState, IndexPage, LayoutError, MAX_COUNTER, Replica, ReplicaSize,
-    Shelf, StoredGroup, Supplied, deleted, discard, expiry, index_check, sampling, scrub, splitting, stream, supply,
+    Sender, Shelf, StoredGroup, Supplied, deleted, discard, expiry, index_check, sampling, scrub, splitting, stream,
+    supply,
 };
 pub use transaction::{Frontier, KeyWrite, Writes};

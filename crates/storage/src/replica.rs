@@ -29,6 +29,7 @@ mod spares;
 pub mod splitting;
 pub mod stream;
 pub mod supply;
+mod voided;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,7 @@ use self::recovering::Recovering;
 pub use self::shelf::Shelf;
 use self::spares::Spares;
 use self::stream::Stream;
+pub use self::voided::Sender;
 use crate::clocks::Clocks;
 use crate::digests::Digests;
 use crate::disk::Disk;
@@ -152,6 +154,8 @@ pub struct Replica<E> {
     abandoned: Abandoned,
     shelf: Shelf,
     spares: Spares,
+    /// See [`Replica::note_real_removals`]. They are rare, and kept only in memory.
+    real_removals: BTreeMap<Bytes, CausalContext>,
     /// Keys whose object and index record contradict each other, or whose index record is unreadable. Cleared when their
     /// partition is recovered.
     lost: RefCell<BTreeSet<Bytes>>,
@@ -190,6 +194,7 @@ impl<E: Engine> Replica<E> {
             hints: HintIndex::default(),
             streams: BTreeMap::new(),
             shelf: Shelf::default(),
+            real_removals: BTreeMap::new(),
             lost: RefCell::default(),
             recent: RefCell::new(None),
             digests: Digests::default(),

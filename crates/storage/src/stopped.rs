@@ -176,7 +176,7 @@ impl JoinedKeys {
                 None => without.push(index),
             }
             if let Some(address) = node.hinted.remove(key) {
-                add(node.replica.hints().joined(&address), &mut joined)?;
+                add(node.replica.hints().all_joined(&address), &mut joined)?;
             }
         }
         for node in without.into_iter().map(|index| &self.nodes[index]) {

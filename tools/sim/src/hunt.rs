@@ -185,7 +185,7 @@ fn scope(mutant: Mutant) -> Scope {
         Mutant::OwnClockTrusted => (&["clock-years"], &["lww"], None),
         Mutant::OldTotalAddedTo => (&["isolate", "partition", "no-handoff"], &["tallies"], Some(5)),
         Mutant::RemovalSentAlone => (&["isolate", "reset", "no-catch-up"], &["carts"], Some(3)),
-        Mutant::SupersededDiskServes => (&["missed-ballot"], &["carts"], Some(5)),
+        Mutant::VoidWriteReplaces => (&["missed-ballot"], &["carts"], Some(5)),
         Mutant::NothingDeducted => (&["isolate"], &["tallies"], Some(3)),
         Mutant::WindowProlonged => (&["slow-link"], &["tallies"], None),
         Mutant::GainedAfterOne | Mutant::LeavingNotAsked => (&["lone-writes"], &["registers", "own-keys"], Some(5)),

@@ -1,6 +1,8 @@
 //! Replicas that have incorporated the same writes hold the same object, however the writes arrived.
 
-use annulus_causality::{Abridged, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version, etag};
+use std::collections::BTreeSet;
+
+use annulus_causality::{Abridged, CausalContext, ConflictPolicy, Dot, Object, Side, Timestamp, Version, etag};
 use proptest::prelude::*;
 
 use ConflictPolicy::{LastWriteWins, Siblings};
@@ -61,6 +63,24 @@ fn join(a: &Object, b: &Object) -> Object {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+    /// The current replica has closed the first actor.
+    #[test]
+    fn a_join_around_a_void_write_loses_no_current_version(outdated in filled(), current in filled()) {
+        let closed = CausalContext::closed_below(0, 2);
+        let plain = join(&current.filled(&closed), &outdated);
+        let current_side = Side { object: &current, clock: &closed };
+        let has_void_write = Side { object: &outdated, clock: &CausalContext::new() }.may_have_void_write(current_side);
+        let lacks = |object: &Object, dot| object.dots().all(|live| live != dot);
+        let is_closed_out = |dot: Dot| closed.contains(dot) && lacks(&current, dot);
+        let loses_value = current.dots().any(|dot| lacks(&plain, dot));
+        prop_assert_eq!(has_void_write, outdated.dots().any(is_closed_out) && loses_value);
+
+        let joined = current_side.join_without_removals(&outdated).fill(&closed);
+        let expected: BTreeSet<Dot> = plain.dots().chain(current.dots()).collect();
+        prop_assert_eq!(joined.dots().collect::<BTreeSet<_>>(), expected);
+        prop_assert_eq!(joined.context(), plain.context());
+    }
 
     #[test]
     fn join_is_commutative_associative_and_idempotent(a in filled(), b in filled(), c in filled()) {

@@ -65,11 +65,7 @@ fn hello() -> impl Strategy<Value = Hello> {
             cluster,
             record,
             seen,
-            witnessed: disk.map(|(incarnation, batch)| Witnessed {
-                incarnation,
-                batch,
-                lost_at: batch / 3,
-            }),
+            witnessed: disk.map(|(incarnation, batch)| Witnessed { incarnation, batch }),
             clock: Instant::from_nanos(clock),
             wall: WallClock {
                 millis: wall,

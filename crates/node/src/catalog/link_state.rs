@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use annulus_causality::Origin;
 use annulus_coordinator::{Covers, Link, LinkRole, LinkState};
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::LinkProgress;
 use annulus_ring::Bucket;
 use xxhash_rust::xxh3::xxh3_64;

@@ -218,7 +218,7 @@ fn key_finding(control: &mut Control<'_>, at: &WireKey) -> KeyFinding {
     let hints = control.store.replica().hints();
     KeyFinding {
         copy: copy.map(|object| Outline::of(&object)),
-        hinted: hints.joined(&address).map_or_default(|object| Outline::of(&object)),
+        hinted: hints.all_joined(&address).map_or_default(|object| Outline::of(&object)),
         hinted_for: hints.owners_of(&address).into_iter().collect(),
     }
 }

@@ -296,11 +296,10 @@ fn check_witness(control: &mut Control<'_>, answer: &Hello) {
     if cluster.vouches.is_incarnation_safe() && cluster.topology().is_some_and(is_outside) {
         return;
     }
-    let Some(said) = answer.witnessed else { return };
-    if control.store.witness.is_superseded(cluster.incarnation(), said) {
-        return control.store.give_up();
-    }
-    if control.store.accept_if_later(cluster, said) {
+    if answer
+        .witnessed
+        .is_some_and(|said| control.store.accept_if_later(cluster, said))
+    {
         control.log.distrust(cluster, control.store, control.rng);
         let (data, cx) = &mut control.data_path();
         data.requests.groups.distrust(cx);

@@ -46,7 +46,7 @@ use self::heard::HeardClocks;
 use self::hint_timer::HintTimer;
 use self::last_copies::UncheckedCopies;
 use self::late::LatePeers;
-use self::losses::KnownLosses;
+use self::losses::{KnownLosses, Loss};
 use self::records::Remembered;
 use self::region_lag::RegionLags;
 use self::staleness::Gaps;
@@ -86,7 +86,7 @@ pub(crate) struct Store {
     pub(super) frontiers: Frontiers,
     /// Whether partitions that this node has handed over are still on its disk.
     pub(super) has_leftovers: bool,
-    /// Whether this directory must never serve again: the ring has gone on without it, or it is superseded.
+    /// Whether the ring has gone on without this directory, so that it must never serve again.
     pub(crate) is_given_up: bool,
     /// Whether the replica has hints for this node itself. See [`crate::cluster::epoch`].
     pub(super) has_own_hints: bool,
@@ -125,8 +125,11 @@ impl Store {
             mut witness,
             gap_since_ms,
             is_whole,
-        } = Remembered::load(&replica, cluster)?;
+        } = Remembered::load(&replica)?;
         replica.log_mut().set_limit(cluster.settings().max_log_entries);
+        if cluster.vouches.waits_after_restore() {
+            replica.hints_mut().mark_outdated();
+        }
         witness.end_incarnation(last_incarnation, replica.log().last_batch());
         records::put_last_batches(&mut replica, witness.last_batches());
         let is_member = cluster
@@ -170,7 +173,7 @@ impl Store {
         store.retain_history(cluster, catalog);
         if store.replica.is_any_recovering() {
             // The replica may have found damage while it was opened.
-            store.note_own_loss(cluster);
+            store.losses_mut().note(Loss::Certain);
         }
         store
             .confirmation

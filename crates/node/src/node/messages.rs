@@ -134,7 +134,11 @@ impl Node {
             // Replication.
             Message::HintsWait { offers } => on_hints_wait(cx, from, offers),
             Message::HintsWanted { sequences } => data.handoff.on_hints_wanted(cx, from, &sequences),
-            Message::Hint { sequence, delta } => on_hint(cx, from, sequence, &delta),
+            Message::Hint {
+                sequence,
+                delta,
+                is_outdated,
+            } => on_hint(cx, from, sequence, &delta, is_outdated),
             Message::HintTaken { sequence } => data.handoff.on_hint_taken(cx, from, sequence),
             Message::ClockHashes {
                 durable,

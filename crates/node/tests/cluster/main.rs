@@ -51,11 +51,11 @@ mod slow_reads;
 mod slow_voters;
 mod streams;
 mod strong;
-mod superseded;
 mod testbed;
 mod traffic;
 mod typed;
 mod units;
+mod void_writes;
 mod windows;
 mod world;
 

@@ -329,6 +329,7 @@ fn a_hint_from_the_far_future_is_stored_and_does_not_advance_the_clock() {
         Message::Hint {
             sequence: 1,
             delta: delta.into(),
+            is_outdated: false,
         },
     );
     assert_eq!(world.metric(owners[1], "hints_taken_total"), 1);

@@ -26,11 +26,7 @@ impl Wire for PartitionId {
     }
 }
 
-wire_struct!(Witnessed {
-    incarnation,
-    batch,
-    lost_at
-});
+wire_struct!(Witnessed { incarnation, batch });
 
 wire_struct!(PartitionClock {
     partition,
@@ -53,7 +49,11 @@ wire_struct!(CaughtObject {
     object
 });
 
-wire_struct!(Caught { partition, part });
+wire_struct!(Caught {
+    partition,
+    part,
+    is_recovering
+});
 
 wire_enum!(CaughtPart {
     0 => Refused,

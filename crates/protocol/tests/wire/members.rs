@@ -28,11 +28,7 @@ pub(crate) fn hello() -> impl Strategy<Value = Hello> {
                 cluster,
                 record,
                 seen,
-                witnessed: witnessed.map(|(incarnation, batch)| Witnessed {
-                    incarnation,
-                    batch,
-                    lost_at: batch / 3,
-                }),
+                witnessed: witnessed.map(|(incarnation, batch)| Witnessed { incarnation, batch }),
                 clock,
                 wall: WallClock { millis, last_stamp },
                 to: to.map(|(record, is_in_ring)| Addressee {

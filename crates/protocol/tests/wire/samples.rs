@@ -317,13 +317,13 @@ pub(crate) fn messages() -> Vec<Message> {
         Message::Hint {
             sequence: 12,
             delta: delta().into(),
+            is_outdated: true,
         },
         Message::HintTaken { sequence: 12 },
         Message::ClockHashes {
             durable: Witnessed {
                 incarnation: 300,
                 batch: 70_000,
-                lost_at: 9,
             },
             synced: 70_003,
             epoch: 9,
@@ -511,6 +511,7 @@ fn caught_up() -> Message {
     let caught = parts.into_iter().map(|part| Caught {
         partition: PARTITION,
         part,
+        is_recovering: true,
     });
     Message::CaughtUp {
         request: 77,
@@ -526,7 +527,6 @@ pub(crate) fn hello() -> Hello {
         witnessed: Some(Witnessed {
             incarnation: 1 << 20,
             batch: 70_000,
-            lost_at: 9,
         }),
         clock: DEADLINE,
         wall: WallClock {

@@ -111,11 +111,7 @@ pub(crate) fn wire_key() -> impl Strategy<Value = WireKey> {
 }
 
 fn witnessed() -> impl Strategy<Value = Witnessed> {
-    (number(), number()).prop_map(|(incarnation, batch)| Witnessed {
-        incarnation,
-        batch,
-        lost_at: batch / 3,
-    })
+    (number(), number()).prop_map(|(incarnation, batch)| Witnessed { incarnation, batch })
 }
 
 pub(crate) fn placement() -> impl Strategy<Value = Placement> {
@@ -178,7 +174,11 @@ fn caught() -> impl Strategy<Value = Caught> {
             }
         }),
     ];
-    (partition(), part).prop_map(|(partition, part)| Caught { partition, part })
+    (partition(), part, any::<bool>()).prop_map(|(partition, part, is_recovering)| Caught {
+        partition,
+        part,
+        is_recovering,
+    })
 }
 
 fn delta() -> impl Strategy<Value = Delta> {
@@ -536,9 +536,10 @@ fn data() -> impl Strategy<Value = Message> {
         crate::reads::message(),
         vec(hint_offer(), 0..3).prop_map(|offers| Message::HintsWait { offers }),
         vec(number(), 0..5).prop_map(|sequences| Message::HintsWanted { sequences }),
-        (number(), delta()).prop_map(|(sequence, delta)| Message::Hint {
+        (number(), delta(), any::<bool>()).prop_map(|(sequence, delta, is_outdated)| Message::Hint {
             sequence,
-            delta: delta.into()
+            delta: delta.into(),
+            is_outdated
         }),
         number().prop_map(|sequence| Message::HintTaken { sequence }),
         (witnessed(), number(), number(), vec(clock_range(), 0..3)).prop_map(|(durable, synced, epoch, ranges)| {

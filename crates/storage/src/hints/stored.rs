@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Object, put_varint};
 use annulus_ring::{Address, Layout, NodeId};
 use bytes::Bytes;
 
@@ -12,7 +12,10 @@ use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
 use crate::hints::{self, Hint, HintCount, HintError, OverdueHint, StoredHint};
 use crate::record;
-use crate::replica::{object_key, parse_listed};
+use crate::replica::{Sender, object_key, parse_listed};
+
+/// The hints with smaller sequence numbers than this record's are outdated. New hints get larger numbers, so the record can stay.
+const OUTDATED: &[u8] = b"outdated-hints";
 
 /// Reads the hints of a [`Replica`](crate::Replica).
 #[derive(Debug)]
@@ -59,6 +62,11 @@ impl<E: Engine> Hints<'_, E> {
                 dots,
                 object,
                 expires_wall_ms,
+                sender: if self.index.is_outdated(sequence) {
+                    Sender::Outdated
+                } else {
+                    Sender::Current
+                },
             });
         }
         Ok(found)
@@ -117,7 +125,17 @@ impl<E: Engine> Hints<'_, E> {
         self.index.of_scope(&address.scope()).map(|(owner, _)| owner).collect()
     }
 
-    /// Joins the hints for a key. Without any, returns an empty object.
+    /// Joins all hints for a key, also outdated ones.
+    pub fn all_joined(&self, address: &Address) -> Result<Object, EngineError> {
+        self.disk.check()?;
+        let scope = address.scope();
+        let mut hints = self.index.of_scope(&scope);
+        hints.try_fold(Object::default(), |joined, (owner, sequence)| {
+            Ok(joined.join(self.read(owner, sequence)?.delta))
+        })
+    }
+
+    /// Joins the hints for a key that are not [outdated](HintsMut::mark_outdated). Without any, returns an empty object.
     pub fn joined(&self, address: &Address) -> Result<Object, EngineError> {
         self.disk.check()?;
         self.index.joined(&address.scope(), |owner, sequence| {
@@ -166,7 +184,28 @@ impl<E: Engine> HintsMut<'_, E> {
                 }
             }
             ControlFlow::Continue(())
-        })
+        })?;
+        match self.disk.load(OUTDATED, |reader| reader.varint("sequence")) {
+            Ok(below) => self.index.mark_outdated(below.unwrap_or(0)),
+            // Any of them may be outdated.
+            Err(EngineError::Damaged { .. }) => self.stage_outdated(self.index.next_sequence()),
+            Err(error) => return Err(error),
+        }
+        self.index.mark_inherited();
+        Ok(())
+    }
+
+    /// Marks the hints that were on the disk when the replica was opened. Call it if the cluster may have gone on without this disk: the hints may then
+    /// have [void writes](annulus_causality::Side::may_have_void_write). They are still delivered, but [`Hints::joined`] leaves them out.
+    pub fn mark_outdated(&mut self) {
+        if let Some(below) = self.index.end_of_inherited() {
+            self.stage_outdated(below);
+        }
+    }
+
+    fn stage_outdated(&mut self, below: u64) {
+        self.index.mark_outdated(below);
+        self.disk.store(OUTDATED, |out| put_varint(out, below));
     }
 
     /// Stores a hint: `delta`, filled, is what the owner will join. Returns the hint's sequence number. If `delta` has versions of other
@@ -205,7 +244,14 @@ impl<E: Engine> HintsMut<'_, E> {
     /// # Errors
     /// As [`HintsMut::add`].
     pub fn copy(&mut self, hint: &Hint, owner: NodeId, expires_wall_ms: u64) -> Result<u64, HintError> {
-        let sequence = self.index.next_sequence();
+        let sequence = if self.index.is_inherited(hint.sequence) {
+            // This takes the place of an earlier copy that is damaged.
+            self.index.damaged.get_mut().remove(&hints::key(owner, hint.sequence));
+            self.forget(owner, hint.sequence);
+            hint.sequence
+        } else {
+            self.index.next_sequence()
+        };
         let hint = StoredHint {
             address: hint.address.clone(),
             dots: hint.dots.clone(),

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use annulus_causality::{Actor, Dot};
-use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Bucket, Layout, PartitionId, Placement};
 use bytes::Bytes;
 

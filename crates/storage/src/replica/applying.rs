@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Object, Side};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
 use super::keys::shared_object_key;
-use super::{ApplyError, Replica, SCOPE_OFFSET, check_plausible};
+use super::{ApplyError, Replica, SCOPE_OFFSET, Sender, check_plausible};
 use crate::clocks::Volume;
 use crate::engine::{Engine, EngineError};
 use crate::log::{Brought, Source};
@@ -79,7 +79,18 @@ impl<E: Engine> Replica<E> {
     /// The partition's clock gains `dots` and the dots of the delta's versions, but not the delta's context: the replica may not
     /// have the writes that the context covers. Applying a delta again changes nothing.
     pub fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Unknown)
+        self.apply_from(Sender::Current, address, delta, dots)
+    }
+
+    /// [`Replica::apply`] for a hint, which may be outdated.
+    pub fn apply_from(
+        &mut self,
+        sender: Sender,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+    ) -> Result<Applied, ApplyError> {
+        self.apply_delta(address, delta, dots, Source::Unknown, sender)
     }
 
     /// [`Replica::apply`] for a single write. If it adds a version, the log does not take its other dots for removals.
@@ -89,7 +100,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
     ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Write(dots))
+        self.apply_delta(address, delta, dots, Source::Write(dots), Sender::Current)
     }
 
     /// [`Replica::apply`] for a node's removal of expired versions. The log tells it from a client's delete.
@@ -99,7 +110,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
     ) -> Result<Applied, ApplyError> {
-        self.apply_delta(address, delta, dots, Source::Expiry)
+        self.apply_delta(address, delta, dots, Source::Expiry, Sender::Current)
     }
 
     /// [`Replica::apply`] for the write that merges a key from a linked cluster. If it changes nothing that feeds show, they get no event.
@@ -113,7 +124,13 @@ impl<E: Engine> Replica<E> {
         // A version that is new here needs an event even if it was replaced already: a reader may have got it from another owner.
         let clock = self.clocks.get(address.partition);
         let may_be_quiet = delta.dots().all(|dot| clock.contains(dot));
-        self.apply_delta(address, delta, dots, Source::Merge { dots, may_be_quiet })
+        self.apply_delta(
+            address,
+            delta,
+            dots,
+            Source::Merge { dots, may_be_quiet },
+            Sender::Current,
+        )
     }
 
     pub(super) fn apply_delta(
@@ -122,6 +139,7 @@ impl<E: Engine> Replica<E> {
         delta: Object,
         dots: &CausalContext,
         source: Source<'_>,
+        sender: Sender,
     ) -> Result<Applied, ApplyError> {
         self.disk.check()?;
         debug_assert!(
@@ -141,7 +159,10 @@ impl<E: Engine> Replica<E> {
             return Ok(Applied::default());
         }
         let key = shared_object_key(address);
-        let (before, joined) = self.joined(address.partition, &key, delta)?;
+        let is_recovering = self.is_recovering(address.partition);
+        let is_new_delete = is_recovering && delta.versions().is_empty() && sender == Sender::Current;
+        let deleted = is_new_delete.then(|| delta.context().clone());
+        let (before, joined) = self.joined(address.partition, &key, delta, sender)?;
         let brought = Brought {
             key: &key,
             dots: &dots,
@@ -149,6 +170,9 @@ impl<E: Engine> Replica<E> {
             after: &joined,
             source,
         };
+        if is_recovering {
+            self.note_real_removals(brought, deleted, sender);
+        }
         let new_dots = self.incorporate(address.partition, [brought]);
         let others = || joined.versions().iter().filter(|(dot, _)| !dots.contains(*dot));
         let has_others = others().next().is_some();
@@ -176,9 +200,20 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         key: &Bytes,
         delta: Object,
+        sender: Sender,
     ) -> Result<(Object, Object), EngineError> {
         let before = self.stored(key)?;
-        let joined = before.joined_with(&self.known(partition, key), delta);
+        let known = self.known(partition, key);
+        let ours = Side {
+            object: &before,
+            clock: &known,
+        };
+        let theirs = Side {
+            object: &delta,
+            clock: &CausalContext::new(),
+        };
+        let joined = self.join_around_void_write(partition, key, ours, theirs, sender);
+        let joined = joined.unwrap_or_else(|| before.joined_with(&known, delta));
         Ok((before, joined))
     }
 

@@ -8,7 +8,7 @@ use annulus_causality::{CausalContext, Object};
 use annulus_ring::{Address, PartitionId};
 use bytes::Bytes;
 
-use super::{ApplyError, Replica, check_plausible, object_key};
+use super::{ApplyError, Replica, Sender, check_plausible, object_key};
 use crate::engine::Engine;
 use crate::log::{Brought, Source};
 
@@ -44,6 +44,7 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         clock: &CausalContext,
         objects: Vec<Supplied>,
+        sender: Sender,
     ) -> Result<(), ApplyError> {
         self.disk.check()?;
         let is_here = |supplied: &Supplied| supplied.address.partition == partition;
@@ -54,7 +55,7 @@ impl<E: Engine> Replica<E> {
             .collect::<Result<Vec<_>, _>>()?;
         let joined = here
             .into_iter()
-            .map(|supplied| join_supplied(self, partition, supplied, clock));
+            .map(|supplied| join_supplied(self, partition, supplied, clock, sender));
         let joined = joined.collect::<Result<Vec<_>, _>>()?;
         incorporate_all(self, partition, &joined);
         for Joined { key, before, after, .. } in joined {
@@ -99,10 +100,11 @@ fn join_supplied(
     partition: PartitionId,
     supplied: Supplied,
     clock: &CausalContext,
+    sender: Sender,
 ) -> Result<Joined, ApplyError> {
     let dots = brought(supplied.dots, &supplied.object)?;
     let key = object_key(&supplied.address);
-    let (before, after) = replica.joined(partition, &key, supplied.object.fill(clock))?;
+    let (before, after) = replica.joined(partition, &key, supplied.object.fill(clock), sender)?;
     Ok(Joined {
         key,
         dots,

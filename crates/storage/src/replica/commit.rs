@@ -12,6 +12,9 @@ impl<E: Engine> Replica<E> {
     /// The batch is durable once a sync that began after the commit has returned.
     pub fn commit(&mut self) -> Result<Option<u64>, EngineError> {
         self.disk.check()?;
+        if !self.is_any_recovering() {
+            self.real_removals.clear();
+        }
         self.recovering.stage_if_changed(&mut self.disk);
         self.unchecked.stage_if_changed(&mut self.disk);
         self.abandoned.stage_if_changed(&mut self.disk);

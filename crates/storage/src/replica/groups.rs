@@ -10,12 +10,12 @@ use annulus_causality::{CausalContext, DecodeError, Object, Reader, put_bytes, p
 use annulus_ring::{Address, Group, Placement};
 use bytes::Bytes;
 
-use super::{ApplyError, Replica};
+use super::{ApplyError, Replica, Sender};
 use crate::disk::Disk;
 use crate::engine::{Engine, EngineError, Space};
 use crate::log::Source;
 use crate::record;
-use crate::transaction::{Frontier, Writes};
+use crate::transaction::Writes;
 
 /// The key of a state is this, and the group.
 const STATE: &[u8] = b"group/";
@@ -133,8 +133,14 @@ impl<E: Engine> Replica<E> {
                 } else {
                     Source::Unknown
                 };
-                self.apply_delta(&address, delta, &CausalContext::from_iter([dot]), source)
-                    .map(drop)
+                self.apply_delta(
+                    &address,
+                    delta,
+                    &CausalContext::from_iter([dot]),
+                    source,
+                    Sender::Current,
+                )
+                .map(drop)
             };
             result = result.and(applied);
         }

@@ -1,6 +1,6 @@
 //! Streams a whole partition to another owner, except for the sub-ranges that are equal.
 
-use annulus_causality::{CausalContext, Object};
+use annulus_causality::{CausalContext, Object, Side};
 use annulus_ring::PartitionId;
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use super::fetching::MAX_RANGE_BYTES;
 use super::keys::{address_of, bounds_of, partition_end, placement_of, range_of, sub_range_start};
 use super::reading::{OBJECT_BYTES, read_object};
 use super::recovery::check_sub_range;
-use super::{ApplyError, Replica, SCOPE_OFFSET, check_clock, object_key, position_of};
+use super::{ApplyError, Replica, SCOPE_OFFSET, Sender, check_clock, object_key, position_of};
 use crate::engine::{Engine, EngineError, Fetch, Space};
 use crate::fingerprint::{SUB_RANGES, sub_range_of, sub_ranges};
 use crate::known_ranges::KnownRange;
@@ -81,6 +81,7 @@ impl<E: Engine> Replica<E> {
         partition: PartitionId,
         sent: &[u64; SUB_RANGES],
         mut part: Streamed,
+        sender: Sender,
     ) -> Result<StreamedPart, ApplyError> {
         self.disk.check()?;
         check_clock(&part.clock)?;
@@ -108,7 +109,7 @@ impl<E: Engine> Replica<E> {
         let until = &part.until;
         let is_last = until.is_none();
         let end = until.clone().unwrap_or_else(|| partition_end(&self.layout, partition));
-        let joined = join_piece(self, partition, part, &end)?;
+        let joined = join_piece(self, partition, part, &end, sender)?;
         incorporate_all(self, partition, &joined);
         if !clock.is_subset(self.clocks.get(partition)) {
             let known = KnownRange {
@@ -156,6 +157,7 @@ fn join_piece(
     partition: PartitionId,
     part: Streamed,
     end: &Bytes,
+    sender: Sender,
 ) -> Result<Vec<Joined>, ApplyError> {
     let (mut held, _) = replica.frames(partition, &part.from, end, usize::MAX)?;
     let mut known = KnownCache::default();
@@ -170,7 +172,16 @@ fn join_piece(
             .remove(&key)
             .map_or(Ok(Object::default()), |frame| read_object(&key, frame))?;
         let known = known.of(replica, partition, &key);
-        let after = before.clone().join_stripped(known, object, &part.clock);
+        let ours = Side {
+            object: &before,
+            clock: known,
+        };
+        let theirs = Side {
+            object: &object,
+            clock: &part.clock,
+        };
+        let after = replica.join_around_void_write(partition, &key, ours, theirs, sender);
+        let after = after.unwrap_or_else(|| before.clone().join_stripped(known, object, &part.clock));
         // Keep the piece's clock as context of live versions: the clock added at the end of the stream may not cover
         // everything they replaced.
         let after = if after.versions().is_empty() {

@@ -9,7 +9,7 @@ use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
 use annulus_storage::{
-    Engine, Replica, SUB_RANGES, StreamRequest, Streamed, StreamedPart, Supplied, Supply, scrub, stream, supply,
+    Engine, Replica, SUB_RANGES, Sender, StreamRequest, Streamed, StreamedPart, Supplied, Supply, scrub, stream, supply,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -160,8 +160,14 @@ impl Side {
     /// Applies the answer. Returns the result if it was a piece of a stream.
     fn take(&mut self) -> Option<StreamedPart> {
         let taken = match self.answer.take()? {
-            Answer::Supply(clock, objects) => self.replica.apply_supply(PARTITION, &clock, objects).map(|()| None),
-            Answer::Stream(sent, part) => self.replica.apply_streamed(PARTITION, &sent, part).map(Some),
+            Answer::Supply(clock, objects) => self
+                .replica
+                .apply_supply(PARTITION, &clock, objects, Sender::Current)
+                .map(|()| None),
+            Answer::Stream(sent, part) => self
+                .replica
+                .apply_streamed(PARTITION, &sent, part, Sender::Current)
+                .map(Some),
         };
         let Ok(part) = taken else {
             self.recover();

@@ -3,7 +3,7 @@
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Cause, Done, LogPosition, LoggedChanges, Replica, SUB_RANGES, stream};
+use annulus_storage::{Cause, Done, LogPosition, LoggedChanges, Replica, SUB_RANGES, Sender, stream};
 
 const ACTOR: Actor = Actor {
     node: 1,
@@ -166,7 +166,10 @@ fn a_stream_leaves_a_gap_in_the_log_of_its_receiver() {
     let start = receiver.replica.log().end();
     let nothing = [0; SUB_RANGES];
     let piece = stream::read(&sender.replica, partition, None, &[1; SUB_RANGES], &mut (1 << 20)).unwrap();
-    receiver.replica.apply_streamed(partition, &nothing, piece).unwrap();
+    receiver
+        .replica
+        .apply_streamed(partition, &nothing, piece, Sender::Current)
+        .unwrap();
     receiver.replica.commit().unwrap();
     let next = receiver.replica.log().end();
     let gaps = |log: &Log, from| log.replica.log().gaps_from(from).collect::<Vec<_>>();

@@ -4,7 +4,7 @@
 use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Dividing, Key, Layout, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
-use annulus_storage::{Replica, Supply, scrub, splitting, supply};
+use annulus_storage::{Replica, Sender, Supply, scrub, splitting, supply};
 use proptest::prelude::*;
 
 const REPLICAS: usize = 3;
@@ -105,7 +105,10 @@ fn catch_up(nodes: &mut [Node], at: usize, from: usize) {
             let Supply::Objects { clock, objects, more } = supply else {
                 panic!("the log of a divided partition has all writes of the whole");
             };
-            nodes[at].replica.apply_supply(partition, &clock, objects).unwrap();
+            nodes[at]
+                .replica
+                .apply_supply(partition, &clock, objects, Sender::Current)
+                .unwrap();
             if !more {
                 break;
             }

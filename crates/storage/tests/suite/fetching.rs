@@ -8,7 +8,9 @@ use annulus_causality::{Actor, ConflictPolicy, Dot, Object, Timestamp, Version};
 use annulus_ring::{Address, Bucket, Key, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, EngineError, EngineSize, Space, Stored, Syncer, Visit};
-use annulus_storage::{Engine, Fetch, Fetched, Replica, StreamRequest, StreamedPart, index_check, scrub, stream};
+use annulus_storage::{
+    Engine, Fetch, Fetched, Replica, Sender, StreamRequest, StreamedPart, index_check, scrub, stream,
+};
 use bytes::Bytes;
 
 /// About a hundred in each sub-range.

@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, NodeId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Hint, Replica};
+use annulus_storage::{Engine as _, Replica, Sender};
 use proptest::prelude::*;
 
 fn empty() -> (Address, Replica<MemoryEngine>) {
@@ -113,7 +113,53 @@ fn open(engine: &MemoryEngine) -> Replica<MemoryEngine> {
 }
 
 #[test]
-fn a_copy_of_a_hint_is_not_dropped_with_a_damaged_one() {
+fn hints_from_before_the_start_and_their_copies_stay_outdated_until_they_are_gone() {
+    let (address, _) = empty();
+    let engine = engine_with_a_hint(&address);
+    let mut replica = open(&engine);
+    let [old] = replica
+        .hints()
+        .after(NodeId(0), 0, usize::MAX)
+        .unwrap()
+        .try_into()
+        .unwrap();
+    replica.hints_mut().copy(&old, NodeId(1), 0).unwrap();
+    replica.hints_mut().forget(NodeId(0), old.sequence);
+    let (dot, delta) = write(&Object::default(), 2, 1);
+    let new = replica
+        .hints_mut()
+        .add(NodeId(1), &address, &CausalContext::from_iter([dot]), delta.clone(), 0)
+        .unwrap();
+    replica.hints_mut().mark_outdated();
+    replica.commit().unwrap();
+
+    let mut replica = open(&engine);
+    let hints = replica.hints().after(NodeId(1), 0, usize::MAX).unwrap();
+    let senders: Vec<_> = hints.iter().map(|hint| hint.sender).collect();
+    assert_eq!(senders, [Sender::Outdated, Sender::Current]);
+    assert_eq!(replica.hints().joined(&address).unwrap(), delta);
+    assert_eq!(replica.hints().all_joined(&address).unwrap().versions().len(), 2);
+
+    [old.sequence, new]
+        .into_iter()
+        .for_each(|sequence| replica.hints_mut().forget(NodeId(1), sequence));
+    replica.commit().unwrap();
+
+    let mut replica = open(&engine);
+    let dots = CausalContext::from_iter([dot]);
+    replica.hints_mut().add(NodeId(1), &address, &dots, delta, 0).unwrap();
+    replica.commit().unwrap();
+    let [next] = open(&engine)
+        .hints()
+        .after(NodeId(1), 0, usize::MAX)
+        .unwrap()
+        .try_into()
+        .unwrap();
+    assert_eq!(next.sender, Sender::Current);
+}
+
+#[test]
+fn a_copy_of_an_old_hint_takes_the_place_of_a_damaged_one() {
     let (address, _) = empty();
     let mut engine = engine_with_a_hint(&address);
     let mut batch = Batch::new();
@@ -126,10 +172,7 @@ fn a_copy_of_a_hint_is_not_dropped_with_a_damaged_one() {
         .unwrap()
         .try_into()
         .unwrap();
-    let sequence = replica.hints_mut().copy(&old, NodeId(1), 0).unwrap();
+    replica.hints_mut().copy(&old, NodeId(1), 0).unwrap();
     replica.hints_mut().drop_damaged();
-    assert_eq!(
-        replica.hints().after(NodeId(1), 0, usize::MAX).unwrap(),
-        [Hint { sequence, ..old }]
-    );
+    assert_eq!(replica.hints().after(NodeId(1), 0, usize::MAX).unwrap(), [old]);
 }

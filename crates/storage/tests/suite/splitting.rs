@@ -4,7 +4,7 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Timestamp, Version
 use annulus_ring::{Address, Bucket, Key, Layout, PartitionId, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, discard, scrub, stream};
+use annulus_storage::{Engine as _, Replica, Sender, StreamRequest, StreamedPart, discard, scrub, stream};
 use bytes::Bytes;
 
 const DECLARED: Placement = Placement::anywhere(3);
@@ -74,7 +74,11 @@ fn stream(sender: &Replica<MemoryEngine>, receiver: &mut Replica<MemoryEngine>, 
     loop {
         let StreamRequest { from, fingerprints } = stream::request(receiver, partition);
         let part = stream::read(sender, partition, from.as_ref(), &fingerprints, &mut 100).unwrap();
-        if receiver.apply_streamed(partition, &fingerprints, part).unwrap() == StreamedPart::Done {
+        if receiver
+            .apply_streamed(partition, &fingerprints, part, Sender::Current)
+            .unwrap()
+            == StreamedPart::Done
+        {
             return;
         }
     }

@@ -4,7 +4,9 @@ use annulus_causality::{Actor, CausalContext, ConflictPolicy, Dot, Object, Times
 use annulus_ring::{Address, Bucket, Key, Partitions, Placement};
 use annulus_storage::engine::memory::MemoryEngine;
 use annulus_storage::engine::{Batch, Space};
-use annulus_storage::{Engine as _, Replica, StreamRequest, StreamedPart, Supply, discard, scrub, stream, supply};
+use annulus_storage::{
+    Engine as _, Replica, Sender, StreamRequest, StreamedPart, Supply, discard, scrub, stream, supply,
+};
 use bytes::Bytes;
 
 fn dot(node: u64, counter: u64) -> Dot {
@@ -68,7 +70,9 @@ fn stream_piece(
     let partition = address.partition;
     let StreamRequest { from, fingerprints } = stream::request(receiver, partition);
     let part = stream::read(sender, partition, from.as_ref(), &fingerprints, &mut 100).unwrap();
-    receiver.apply_streamed(partition, &fingerprints, part).unwrap()
+    receiver
+        .apply_streamed(partition, &fingerprints, part, Sender::Current)
+        .unwrap()
 }
 
 /// The sender is itself in the middle of a stream, so it knows of the replaced value only from a known range.
@@ -153,7 +157,11 @@ fn a_stream_ends_although_its_partition_is_written_to() {
         let StreamRequest { from, fingerprints } = stream::request(&receiver, home);
         let part = stream::read(&sender, home, from.as_ref(), &fingerprints, &mut 1000).unwrap();
         (0..8).for_each(|_| write(&mut [&mut sender, &mut receiver]));
-        if receiver.apply_streamed(home, &fingerprints, part).unwrap() == StreamedPart::Done {
+        if receiver
+            .apply_streamed(home, &fingerprints, part, Sender::Current)
+            .unwrap()
+            == StreamedPart::Done
+        {
             break;
         }
     }
@@ -333,7 +341,9 @@ fn a_long_log_sends_each_key_once_however_often_it_was_written() {
             panic!("the log names all writes");
         };
         sent += objects.len();
-        receiver.apply_supply(partition, &clock, objects).unwrap();
+        receiver
+            .apply_supply(partition, &clock, objects, Sender::Current)
+            .unwrap();
     }
     assert_eq!(sent, addresses.len());
     assert_eq!(receiver.fingerprints(partition), sender.fingerprints(partition));
@@ -353,6 +363,17 @@ fn with_a_lone_write(address: &Address) -> (Replica<MemoryEngine>, Replica<Memor
     other.close(address.partition, &CausalContext::closed_below(2, 2));
     restored.recover_all();
     (restored, other)
+}
+
+#[test]
+fn a_write_that_was_closed_out_does_not_take_the_replaced_value_with_it() {
+    let address = address_of("k");
+    let (mut restored, mut other) = with_a_lone_write(&address);
+    while stream_piece(&other, &mut restored, &address) != StreamedPart::Done {}
+    while stream_piece(&restored, &mut other, &address) != StreamedPart::Done {}
+    for replica in [&restored, &other] {
+        assert_eq!(Vec::from_iter(replica.read(&address).unwrap().dots()), [dot(1, 1)]);
+    }
 }
 
 #[test]
@@ -420,7 +441,9 @@ fn a_busy_key_takes_several_pages_and_no_replaced_value_returns_between_them() {
         let Supply::Objects { clock, objects, .. } = supply else {
             panic!("the log names all writes");
         };
-        receiver.apply_supply(partition, &clock, objects).unwrap();
+        receiver
+            .apply_supply(partition, &clock, objects, Sender::Current)
+            .unwrap();
         let late = deltas.pop().unwrap();
         receiver.apply(&address, late, &CausalContext::new()).unwrap();
         assert_eq!(receiver.read(&address).unwrap().versions(), latest.versions());

@@ -16,7 +16,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Delta, HintOffer, Message};
 use annulus_ring::{NodeId, PartitionId};
 use annulus_sorting::{Gather as _, Order as _};
-use annulus_storage::{Brings, Hint};
+use annulus_storage::{Brings, Hint, Sender};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -198,6 +198,7 @@ impl Handoff {
             let message = Message::Hint {
                 sequence: hint.sequence + offset,
                 delta: Arc::new(delta),
+                is_outdated: hint.sender == Sender::Outdated,
             };
             cx.outbox.send(owner, message);
             if planted(Mutant::HintForgottenWhenSent) {
@@ -258,7 +259,7 @@ fn take_own_hints(cx: &mut Context<'_>) {
             last = sequence;
             if !cluster.ring.takes_hints(me, partition) {
                 taken += usize::from(reassign_hint(cx, me, sequence, partition).is_some());
-            } else if cx.apply(&hint.address, hint.object, &hint.dots).is_ok() {
+            } else if cx.apply(&hint.address, hint.object, &hint.dots, hint.sender).is_ok() {
                 cx.store.replica.hints_mut().forget(me, sequence);
                 taken += 1;
             }
@@ -332,7 +333,8 @@ fn reassign_hint(cx: &mut Context<'_>, owner: NodeId, sequence: u64, partition: 
         }
     }
     if recipients.contains(&cluster.me()) {
-        cx.apply(&stored.address, stored.object, &stored.dots).ok()?;
+        cx.apply(&stored.address, stored.object, &stored.dots, stored.sender)
+            .ok()?;
     }
     cx.store.replica.hints_mut().forget(owner, sequence);
     cx.outbox.counters.hints_reassigned += 1;
@@ -393,7 +395,7 @@ pub(crate) fn on_hints_wait(cx: &mut Context<'_>, from: NodeId, offers: Vec<Hint
     cx.outbox.send(from, Message::HintsWanted { sequences });
 }
 
-pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta) {
+pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: &Delta, is_outdated: bool) {
     let cluster = cx.cluster;
     let Some(address) = cx.store.address_of(cluster, &delta.at) else {
         return;
@@ -406,7 +408,8 @@ pub(crate) fn on_hint(cx: &mut Context<'_>, from: NodeId, sequence: u64, delta: 
         return;
     }
     observe_stamps(cx, delta);
-    match cx.apply(&address, delta.object.clone(), &delta.dots) {
+    let sender = if is_outdated { Sender::Outdated } else { Sender::Current };
+    match cx.apply(&address, delta.object.clone(), &delta.dots, sender) {
         Ok(()) => {
             cx.outbox.counters.hints_taken += 1;
             cx.store.durable.after_sync(Completion::Hint { peer: from, sequence });

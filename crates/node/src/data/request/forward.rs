@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Dot, Instant, Timestamp};
 use annulus_coordinator::{Answer, Counted, Failure, KeyRequest, Operation, Outcome, Reply};
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Message, PeerForward, RequestId, WriteIdentity};
 use annulus_ring::{Layout, NodeId, PartitionId};
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use annulus_causality::{ConflictPolicy, Instant};
 use annulus_coordinator::{BucketConfig, Condition, Counted, Failure, KeyRequest, Mode, Operation, Options};
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Promise;
 use annulus_ring::{Address, Bucket, NodeId, PartitionId};
 

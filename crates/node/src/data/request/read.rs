@@ -7,9 +7,9 @@ use annulus_coordinator::{
     Answer, Condition, Counted, Durability, Failure, Found, Mode, NewValue, Omit, Outcome, ReadRound, ReadStep,
     ReadVerdict, Reply, Spread,
 };
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Asks, Delta, Known, Message, PeerRead, PeerRelay, PeerWrite, Promise, Refusal};
 use annulus_ring::{Address, Layout, NodeId, Topology};
+use annulus_storage::Sender;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -587,7 +587,7 @@ fn repair(cx: &mut Context<'_>, address: &Address, merged: Object, mut stale: Ve
     if stale.contains(&cluster.me()) {
         // If the record is damaged, `apply` has already started the recovery of its partition. If this node has stopped being an
         // owner meanwhile, there is nothing to repair.
-        let _ = cx.apply(address, delta.object.clone(), &delta.dots);
+        let _ = cx.apply(address, delta.object.clone(), &delta.dots, Sender::Current);
     }
     send_unasked(cluster, cx.outbox, stale, &delta);
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use annulus_causality::{CausalContext, Instant, Object, TokenError};
 use annulus_coordinator::{Answer, Failure, KeyRequest, Reply, Seen, Session, Spread};
-use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Address, Layout, PartitionId, Ring};
 
 use crate::catalog::Catalog;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::cluster::Cluster;
 use crate::data::Context;
 use crate::data::store::confirmation::Cause;
+use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
 use crate::io::Severity;
 use crate::outbox::Outbox;
@@ -60,7 +61,6 @@ impl Store {
         if dropped.is_empty() {
             return;
         }
-        self.supersede_copies(cluster);
         outbox.counters.damaged += dropped.len() as u64;
         outbox.counters.hints_lost += dropped.len() as u64;
         let name = |owner: &Option<NodeId>| owner.map_or("an unknown owner".to_owned(), |owner| cluster.name_of(owner));
@@ -95,8 +95,9 @@ impl Store {
     pub(crate) fn recover_all(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
         self.confirmation.unconfirm_all(cluster);
         self.replica.recover_all();
+        self.replica.hints_mut().mark_outdated();
         self.recovery.has_begun_for_all = true;
-        self.note_own_loss(cluster);
+        self.losses_mut().note(Loss::Certain);
         self.doubt_data(cluster);
         self.witness.begin_history(cluster.incarnation());
         records::put_history_from(&mut self.replica, cluster.incarnation());
@@ -164,7 +165,7 @@ impl Context<'_> {
              caught up with all other owners. That happens automatically."
         );
         self.outbox.warn_once("damaged", text);
-        self.store.note_own_loss(self.cluster);
+        self.store.losses_mut().note(Loss::Certain);
         self.store.doubt_data(self.cluster);
         self.store.recover(self.cluster, self.outbox, partition);
         Failure::Damaged {

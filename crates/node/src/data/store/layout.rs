@@ -6,7 +6,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Bucket, Dividing, NodeId, PartitionId, Placement, Stage, Topology};
 use annulus_storage::{LayoutError, discard, sampling, splitting};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, records};
 use crate::data::store::Store;
 use crate::outbox::Outbox;
 use crate::stored::Replica;
@@ -73,7 +73,9 @@ impl Store {
         let defined = topology.defined_since(before);
         let takes_back = is_undone(topology) && !is_undone(before) && !planted(Mutant::NothingTakenBack);
         if is_left_behind(before, topology, cluster.me()) {
-            return self.give_up();
+            records::put_given_up(&mut self.replica);
+            self.is_given_up = true;
+            return;
         }
         let held = cluster.ring.held();
         let takes_over = |partition: &PartitionId| {

@@ -5,7 +5,7 @@ use annulus_causality::{CausalContext, Object};
 use annulus_coordinator::Failure;
 use annulus_protocol::{Delta, DeltaKind, WireKey};
 use annulus_ring::{Address, NodeId, Topology};
-use annulus_storage::{Applied, ApplyError, EngineError, HintError};
+use annulus_storage::{Applied, ApplyError, EngineError, HintError, Sender};
 
 use crate::cluster::Cluster;
 use crate::data::Context;
@@ -94,9 +94,15 @@ impl Context<'_> {
     ///
     /// Fails if this node no longer stores the partition. Its former data may not be deleted yet, and must not be mixed with new data. Also
     /// fails while its epoch is unconfirmed.
-    pub(crate) fn apply(&mut self, address: &Address, delta: Object, dots: &CausalContext) -> Result<(), Failure> {
+    pub(crate) fn apply(
+        &mut self,
+        address: &Address,
+        delta: Object,
+        dots: &CausalContext,
+        sender: Sender,
+    ) -> Result<(), Failure> {
         check_may_apply(self.cluster, address)?;
-        let applied = self.store.replica.apply(address, delta, dots);
+        let applied = self.store.replica.apply_from(sender, address, delta, dots);
         self.check_applied(address, applied).map(drop)
     }
 

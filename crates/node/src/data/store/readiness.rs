@@ -25,7 +25,7 @@ impl Store {
     pub(crate) fn check_started(&self, cluster: &Cluster) -> Result<(), Failure> {
         cluster.check_place()?;
         if self.is_given_up {
-            let reason = "it was declared lost, or its data directory was replaced by a later one".into();
+            let reason = "it was declared lost".into();
             return Err(Failure::NotReady { reason });
         }
         if let Some(reason) = cluster.why_giving_way() {

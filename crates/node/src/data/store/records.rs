@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use annulus_causality::{DecodeError, Reader, put_varint};
+use annulus_causality::{Reader, put_varint};
 use annulus_coordinator::Losses;
 use annulus_membership::Witnessed;
 use annulus_ring::NodeId;
 
-use crate::cluster::Cluster;
 use crate::data::store::losses::{KnownLosses, Loss};
 use crate::data::store::witness::Witness;
 use crate::stored::{OpenError, Records, Replica, array, encoded};
 
 const LOSSES: &str = "losses";
-const WITNESS: &str = "reports";
-/// Until format 6, the reports had no time of a loss.
-const WITNESS_OF_FORMAT_6: &str = "witness";
-const LOST_AT: &str = "lost-at";
+const WITNESS: &str = "witness";
 const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
 const GAP_SINCE: &str = "gap-since";
@@ -35,17 +31,10 @@ pub(super) struct Remembered {
 }
 
 impl Remembered {
-    pub(super) fn load(records: &impl Records, cluster: &Cluster) -> Result<Remembered, OpenError> {
-        let peers = match records.read(WITNESS, |reader| {
-            decode_witness(reader, |reader| reader.varint(LOST_AT))
-        })? {
-            None => records.read(WITNESS_OF_FORMAT_6, |reader| decode_witness(reader, |_| Ok(0)))?,
-            peers => peers,
-        };
-        let lost_at = records.array(LOST_AT)?.map_or(0, u64::from_be_bytes);
-        let lost_at = cluster.topology().map(|_| lost_at);
+    pub(super) fn load(records: &impl Records) -> Result<Remembered, OpenError> {
+        let peers = records.read(WITNESS, decode_witness)?;
         let last_batches = records.read(LAST_BATCHES, decode_last_batches)?;
-        let mut witness = Witness::new(peers.unwrap_or_default(), last_batches.unwrap_or_default(), lost_at);
+        let mut witness = Witness::new(peers.unwrap_or_default(), last_batches.unwrap_or_default());
         witness.begin_history(records.array(HISTORY_FROM)?.map_or(0, u64::from_be_bytes));
         Ok(Remembered {
             losses: records.read(LOSSES, decode_losses)?.unwrap_or_default(),
@@ -68,10 +57,6 @@ pub(super) fn put_history_from(replica: &mut Replica, incarnation: u64) {
     replica.put_meta(HISTORY_FROM, &incarnation.to_be_bytes());
 }
 
-pub(super) fn put_lost_at(replica: &mut Replica, lost_at: u64) {
-    replica.put_meta(LOST_AT, &lost_at.to_be_bytes());
-}
-
 pub(super) fn put_gap_since(replica: &mut Replica, since_ms: Option<u64>) {
     replica.put_meta(GAP_SINCE, since_ms.map(u64::to_be_bytes).as_slice().as_flattened());
 }
@@ -83,7 +68,7 @@ pub(super) fn put_losses(replica: &mut Replica, losses: Losses, pending: Option<
     replica.put_meta(LOSSES, &bytes);
 }
 
-fn decode_losses(reader: &mut Reader) -> Result<KnownLosses, DecodeError> {
+fn decode_losses(reader: &mut Reader) -> Result<KnownLosses, annulus_causality::DecodeError> {
     let mut number = || reader.varint(LOSSES);
     let (last, certain, hidden) = (number()?, number()?, number()?);
     let pending = match number()? {
@@ -100,7 +85,6 @@ pub(super) fn put_witness(replica: &mut Replica, peers: &BTreeMap<NodeId, Witnes
             put_varint(out, peer.0);
             put_varint(out, said.incarnation);
             put_varint(out, said.batch);
-            put_varint(out, said.lost_at);
         }
     });
     replica.put_meta(WITNESS, &bytes);
@@ -116,27 +100,17 @@ pub(super) fn put_last_batches(replica: &mut Replica, last_batches: &BTreeMap<u6
     replica.put_meta(LAST_BATCHES, &bytes);
 }
 
-fn decode_witness(
-    reader: &mut Reader,
-    lost_at: fn(&mut Reader) -> Result<u64, DecodeError>,
-) -> Result<BTreeMap<NodeId, Witnessed>, DecodeError> {
+fn decode_witness(reader: &mut Reader) -> Result<BTreeMap<NodeId, Witnessed>, annulus_causality::DecodeError> {
     let mut peers = BTreeMap::new();
     while !reader.is_empty() {
         let peer = NodeId(reader.varint("node")?);
         let (incarnation, batch) = (reader.varint("incarnation")?, reader.varint("batch")?);
-        peers.insert(
-            peer,
-            Witnessed {
-                incarnation,
-                batch,
-                lost_at: lost_at(reader)?,
-            },
-        );
+        peers.insert(peer, Witnessed { incarnation, batch });
     }
     Ok(peers)
 }
 
-fn decode_last_batches(reader: &mut Reader) -> Result<BTreeMap<u64, u64>, DecodeError> {
+fn decode_last_batches(reader: &mut Reader) -> Result<BTreeMap<u64, u64>, annulus_causality::DecodeError> {
     let mut last_batches = BTreeMap::new();
     while !reader.is_empty() {
         last_batches.insert(reader.varint("incarnation")?, reader.varint("batch")?);

@@ -6,9 +6,6 @@
 //!
 //! Comparing less is not enough. A node on an old copy takes a new incarnation, too, so incarnations alone show nothing. And an
 //! old copy may have written more batches since, so the number of its newest batch shows nothing either.
-//!
-//! An old copy recovers what it lacks, unless it is *superseded*: its node has lost data since, and has gone on. The copy may then have a write that
-//! a ballot has left out. A join would drop both that write and the value that it had replaced. So such a directory never serves again.
 
 mod reports;
 
@@ -18,8 +15,6 @@ use annulus_ring::{NodeId, Topology};
 
 pub(crate) use self::reports::Witness;
 use crate::cluster::Cluster;
-use crate::cluster::records::put_given_up;
-use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
 
 impl Witness {
@@ -37,7 +32,6 @@ impl Witness {
         let seen = Witnessed {
             incarnation: place.incarnation,
             batch: place.batch.saturating_sub(1),
-            lost_at: 0,
         };
         // A place from before that belongs to another directory, or peers have told this one that it is outdated.
         let first = self.last_batches().keys().next();
@@ -58,25 +52,6 @@ impl Store {
         if self.witness.update_peer(peer, said) {
             records::put_witness(&mut self.replica, self.witness.peers());
         }
-    }
-
-    /// This node has lost records of its partitions.
-    pub(super) fn note_own_loss(&mut self, cluster: &Cluster) {
-        self.losses_mut().note(Loss::Certain);
-        self.supersede_copies(cluster);
-    }
-
-    /// Records the time of a loss, so that all earlier copies of this directory are superseded. They may have writes that the cluster gives up.
-    pub(super) fn supersede_copies(&mut self, cluster: &Cluster) {
-        let lost_at = self.version_after(cluster, self.witness.lost_at());
-        self.witness.set_lost_at(lost_at);
-        records::put_lost_at(&mut self.replica, lost_at);
-    }
-
-    /// Marks this directory so that it never serves again.
-    pub(crate) fn give_up(&mut self) {
-        put_given_up(&mut self.replica);
-        self.is_given_up = true;
     }
 
     /// Whether a peer has seen a later state of this directory. If so, the caller must recover what the directory lacks.

@@ -11,7 +11,6 @@ use annulus_coordinator::{
     Action, BucketConfig, Condition, Failure, IDEMPOTENCY_LIFETIME, Idempotency, Line, LineResult, Transacted,
     Transaction, is_forever,
 };
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Told;
 use annulus_ring::{Bucket, Group, Key};
 use annulus_storage::KeyWrite;

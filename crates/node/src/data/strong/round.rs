@@ -6,7 +6,6 @@ use std::time::Duration;
 use annulus_causality::Reader;
 use annulus_consensus::log::{Committed, Envelope, OldCopy, Ready, Step};
 use annulus_membership::Advertised;
-use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{GroupMessage, Message};
 use annulus_ring::{Address, Group, NodeId};
 use annulus_storage::{Frontier, GroupEntry, Writes};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use annulus_causality::{CausalContext, Instant};
 use annulus_protocol::{Caught, CaughtObject, CaughtPart, Message, SUB_RANGES, StreamWant, Want};
 use annulus_ring::{NodeId, PartitionId, Placement, Topology};
-use annulus_storage::{ApplyError, StreamRequest, Streamed, StreamedPart, Supplied, stream};
+use annulus_storage::{ApplyError, Sender, StreamRequest, Streamed, StreamedPart, Supplied, stream};
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
@@ -234,7 +234,16 @@ impl CatchUp {
 
     /// `sent` are the fingerprints that the request contained.
     fn take_part(&mut self, cx: &mut Context<'_>, from: NodeId, sent: &[u64; SUB_RANGES], caught: Caught) {
-        let Caught { partition, part } = caught;
+        let Caught {
+            partition,
+            part,
+            is_recovering,
+        } = caught;
+        let sender = if is_recovering {
+            Sender::Outdated
+        } else {
+            Sender::Current
+        };
         let cluster = cx.cluster;
         if !cluster.ring.holds(partition) {
             return;
@@ -266,7 +275,7 @@ impl CatchUp {
             }
             CaughtPart::Objects { clock, objects, more } => {
                 let objects = addressed(cluster, cx.outbox, partition.placement, objects);
-                let taken = cx.store.replica.apply_supply(partition, &clock, objects);
+                let taken = cx.store.replica.apply_supply(partition, &clock, objects, sender);
                 taken.map(|()| !more)
             }
             CaughtPart::Streamed {
@@ -281,7 +290,7 @@ impl CatchUp {
                     until,
                     objects: addressed(cluster, cx.outbox, partition.placement, objects),
                 };
-                let taken = cx.store.replica.apply_streamed(partition, sent, part);
+                let taken = cx.store.replica.apply_streamed(partition, sent, part, sender);
                 if let Some(co_owner) = self.peers.get_mut(&from) {
                     co_owner.wants.on_piece(partition);
                 }

@@ -105,7 +105,11 @@ impl CatchUp {
             } else {
                 CaughtPart::Refused
             };
-            caught.push(Caught { partition, part });
+            caught.push(Caught {
+                partition,
+                part,
+                is_recovering: cx.store.replica.is_recovering(partition),
+            });
         }
         let message = Message::CaughtUp {
             request: request.number,

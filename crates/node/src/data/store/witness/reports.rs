@@ -20,43 +20,16 @@ pub(crate) struct Witness {
     silent_until: u64,
     /// Change feeds cannot continue at places that earlier incarnations have named: this may be another directory.
     pub(super) history_from: u64,
-    /// See [`Witnessed::lost_at`].
-    lost_at: u64,
-    /// `lost_at` as it was stored when this process started. `None` if the directory had no ring then.
-    opened_with: Option<u64>,
 }
 
 impl Witness {
-    /// `lost_at` is `None` for a directory without a ring.
-    pub(crate) fn new(
-        peers: BTreeMap<NodeId, Witnessed>,
-        last_batches: BTreeMap<u64, u64>,
-        lost_at: Option<u64>,
-    ) -> Witness {
+    pub(crate) fn new(peers: BTreeMap<NodeId, Witnessed>, last_batches: BTreeMap<u64, u64>) -> Witness {
         Witness {
             peers,
             last_batches,
             silent_until: 0,
             history_from: 0,
-            lost_at: lost_at.unwrap_or(0),
-            opened_with: lost_at,
         }
-    }
-
-    pub(super) fn lost_at(&self) -> u64 {
-        self.lost_at
-    }
-
-    pub(super) fn set_lost_at(&mut self, lost_at: u64) {
-        debug_assert!(lost_at > self.lost_at, "each loss is later than the last");
-        self.lost_at = lost_at;
-    }
-
-    /// Whether the node has lost data since this directory was last in use, and has gone on without it.
-    pub(crate) fn is_superseded(&self, incarnation: u64, said: Witnessed) -> bool {
-        self.opened_with.is_some_and(|lost_at| lost_at < said.lost_at)
-            && self.contradicts(incarnation, said)
-            && !planted(Mutant::SupersededDiskServes)
     }
 
     pub(crate) fn end_incarnation(&mut self, incarnation: u64, batch: u64) {
@@ -89,11 +62,7 @@ impl Witness {
     /// This node's report to its peers. `durable` is the last durable batch with writes or votes.
     pub(crate) fn to_tell(&self, incarnation: u64, durable: u64) -> Witnessed {
         let batch = if durable < self.silent_until { 0 } else { durable };
-        Witnessed {
-            incarnation,
-            batch,
-            lost_at: self.lost_at,
-        }
+        Witnessed { incarnation, batch }
     }
 
     /// Whether `said` proves that this directory is outdated. `said` is an earlier report of this node, repeated by a peer.
@@ -132,16 +101,12 @@ mod tests {
     use super::*;
 
     fn said(incarnation: u64, batch: u64) -> Witnessed {
-        Witnessed {
-            incarnation,
-            batch,
-            lost_at: 0,
-        }
+        Witnessed { incarnation, batch }
     }
 
     #[test]
     fn an_old_directory_is_detected_even_after_it_has_written_more() {
-        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new(), Some(0));
+        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new());
         witness.end_incarnation(5, 500);
         witness.end_incarnation(9, 2_000);
         assert!(!witness.contradicts(10, said(5, 500)));
@@ -166,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_new_incarnation_without_writes_does_not_replace_the_last_report() {
-        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new(), Some(0));
+        let mut witness = Witness::new(BTreeMap::new(), BTreeMap::new());
         assert!(witness.update_peer(NodeId(1), said(5, 1_000)));
         assert!(!witness.update_peer(NodeId(1), said(9, 0)));
         assert_eq!(witness.of_peer(NodeId(1)), Some(said(5, 1_000)));
