@@ -18,7 +18,7 @@ use super::inbox::Inbox;
 
 /// A request fails if its source sends less than 1 KiB in this time. A healthy source may be silent for a heartbeat, plus its own timeout.
 const SILENCE: Duration = Duration::from_secs(8);
-/// A longer `Retry-After` counts as this. The link tries no other address while it waits.
+/// A longer `Retry-After` counts as this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// Clients that are kept with their connections. A link uses one at a time.
 const MAX_CLIENTS: usize = 256;
@@ -45,10 +45,10 @@ struct Source {
 impl Source {
     async fn follow(&self, bucket: Option<&str>, body: Vec<u8>) -> Result<Vec<u8>, String> {
         let key = bucket.map(str::to_owned);
-        let paused_until = self.pauses.borrow().get(&key).copied();
-        if let Some(until) = paused_until {
-            tokio::time::sleep_until(until).await;
-            self.pauses.borrow_mut().retain(|_, until| *until > Instant::now());
+        self.pauses.borrow_mut().retain(|_, until| *until > Instant::now());
+        if self.pauses.borrow().contains_key(&key) {
+            // The link tries its other addresses meanwhile.
+            return Err("it has asked for a pause with `Retry-After`".to_owned());
         }
         let on_pause = |pause: Duration| {
             _ = self

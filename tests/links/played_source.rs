@@ -179,6 +179,33 @@ fn a_link_waits_for_as_long_as_its_source_says() {
 }
 
 #[test]
+fn a_pause_at_one_address_does_not_keep_a_link_from_another() {
+    let (mut source, follower) = (Cluster::start(1), Cluster::start(1));
+    let (proxy, (asked, times)) = (TcpListener::bind((follower.host(), 0)).unwrap(), mpsc::channel());
+    let from = json!({"from": [proxy.local_addr().unwrap().to_string(), source.http(0)]});
+    std::thread::spawn(move || {
+        for mut stream in proxy.incoming().flatten() {
+            read_request(&stream);
+            let _ = stream
+                .write_all(b"HTTP/1.1 503 Busy\r\nconnection: close\r\nretry-after: 60\r\ncontent-length: 0\r\n\r\n");
+            let _ = asked.send(Instant::now());
+        }
+    });
+    follower.follow("l", "b", &source, from);
+    let paused = times.recv_timeout(PATIENCE).unwrap();
+    follower.await_following("l");
+    source.kill(0);
+    source.launch(0);
+    eventually("the source is back", || {
+        let ready = source.try_request(0, "GET", "/ready", &[], b"");
+        ready.is_ok_and(|ready| ready.status == 200)
+    });
+    source.write("b/k", "v");
+    follower.await_value("b/k", Some("v"));
+    assert!(paused.elapsed() < Duration::from_secs(55));
+}
+
+#[test]
 fn an_answer_that_arrives_byte_by_byte_fails() {
     let follower = Cluster::start(1);
     follow_server(&follower, |_, stream| {
