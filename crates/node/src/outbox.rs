@@ -100,7 +100,6 @@ impl Outbox {
     }
 
     pub(crate) fn send(&mut self, to: NodeId, message: Message) {
-        debug_assert_ne!(to, self.me, "a node has no connection to itself");
         self.record_message(EventKind::Sent, to, &message);
         self.effects.push(Effect::Send { to, message });
         self.last_receiver = Some(to);

@@ -125,7 +125,7 @@ fn stream(sender: &Replica<SlowEngine>, in_memory: &InMemory, receiver: &mut Rep
         let mut room = STEP_BYTES;
         fetched.push(stream::fetch(sender, partition(), from.as_ref(), room).len());
         let piece = stream::read(sender, partition(), from.as_ref(), &fingerprints, &mut room);
-        let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap());
+        let applied = receiver.apply_streamed(partition(), &fingerprints, piece.unwrap(), Sender::Current);
         if applied.unwrap() == StreamedPart::Done {
             assert_eq!(receiver.fingerprints(partition()), sender.fingerprints(partition()));
             return fetched;
