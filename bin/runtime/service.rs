@@ -66,6 +66,8 @@ fn timeout_of(request: &Request, default: Duration) -> Option<Duration> {
         Request::Key(request) | Request::InSession { request, .. } => request.options.timeout,
         Request::List(request) => request.options.timeout,
         Request::Transaction(transaction) => transaction.timeout,
+        // A touch, among others, asks this first.
+        Request::GetBucket(_) => None,
         Request::Explained(request) => return timeout_of(request, default),
         _ => return None,
     };

@@ -29,8 +29,12 @@ use crate::{
 /// Pause before accepting again after an error that affects all connections, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// While so many connections are being refused, no further ones are accepted. They take file descriptors that are kept for others.
+/// So many refusals may wait for their requests. They take file descriptors that are kept for others.
 const MOST_REFUSING: usize = 8;
+
+/// The kernel takes more of an answer once less than this is unsent. By default it waits until megabytes have left, and a slow reader would look stalled.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES: u32 = 128 << 10;
 
 /// Serves the API on `listener` until `shutdown` resolves, then drains the connections.
 ///
@@ -173,9 +177,6 @@ async fn accept(
 ) {
     let (mut shutdown, mut refusing) = (pin!(shutdown), JoinSet::new());
     loop {
-        if refusing.len() >= MOST_REFUSING {
-            refusing.join_next().await;
-        }
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown => return,
@@ -190,7 +191,12 @@ async fn accept(
                     warn(reason);
                     // An answer with TLS would need a handshake.
                     if !api.gateway.has_tls() {
-                        refusing.spawn(surplus::refuse(stream, api.limits.sites.clone()));
+                        while refusing.try_join_next().is_some() {}
+                        if refusing.len() < MOST_REFUSING {
+                            refusing.spawn(surplus::refuse(stream, api.limits.sites.clone()));
+                        } else {
+                            surplus::refuse_unread(&stream);
+                        }
                     }
                 }
             },
@@ -236,6 +242,8 @@ fn open_connection(server: &Rc<Server>, stream: TcpStream, from: SocketAddr, con
     let number = increment(&server.metrics.accepted);
     // This fails only if the socket is already closed, and then the first read fails too.
     let _ = stream.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
     tokio::task::spawn_local(run(server.open(number, from, connected), stream));
 }
 

@@ -20,9 +20,7 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// Answers one request, and closes the connection.
 pub(crate) async fn refuse(stream: TcpStream, sites: Sites) {
     if timeout(PATIENCE, stream.peek(&mut [0])).await.is_err() {
-        // The response fits into the buffer of a new socket. If the write fails anyway, the client only sees the connection close.
-        let _ = stream.try_write(&problem().to_last_response());
-        return;
+        return refuse_unread(&stream);
     }
     let service =
         service_fn(|request: http::Request<_>| future::ready(Ok::<_, !>(answer(&request.into_parts().0, &sites))));
@@ -32,6 +30,12 @@ pub(crate) async fn refuse(stream: TcpStream, sites: Sites) {
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
     let _ = timeout(PATIENCE, answering).await;
+}
+
+/// Answers without waiting for the request.
+pub(crate) fn refuse_unread(stream: &TcpStream) {
+    // The response fits into the buffer of a new socket. If the write fails anyway, the client only sees the connection close.
+    let _ = socket2::SockRef::from(stream).send(&problem().to_last_response());
 }
 
 fn answer(head: &Parts, sites: &Sites) -> http::Response<String> {
