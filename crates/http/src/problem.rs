@@ -366,7 +366,7 @@ impl From<Failure> for Problem {
                 .fact("lost", lost),
             Failure::PartlyUndone => PARTLY_UNDONE.because(detail),
             Failure::NoSuchRingChange { id } => NO_SUCH_RING_CHANGE.because(detail).fact("id", id),
-            Failure::RingConflict { .. } => RING_CONFLICT.because(detail),
+            Failure::RingConflict { .. } => RING_CONFLICT.because(detail).fact("outcome", "none"),
             Failure::TooManySiblings { siblings, limit } => {
                 let advice = format!(
                     "{detail}; read the key, merge its siblings, and write the result with the Annulus-Context of that read"

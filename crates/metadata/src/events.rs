@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use annulus_coordinator::LinkRole;
+use annulus_coordinator::{BucketConfig, LinkRole};
 use annulus_protocol::{LinkRecord, wire_struct};
-use annulus_ring::{Bucket, Member, Ring, RingChange, Topology};
+use annulus_ring::{Bucket, Member, Placement, Ring, RingChange, Topology};
 
 use crate::{Metadata, Record, Table, Update};
 
@@ -33,7 +33,18 @@ pub(crate) fn of(before: &Metadata, updates: &[Update]) -> Vec<Event> {
             Update::Ring(next) => events.extend(before.ring().into_iter().flat_map(|ring| of_ring(before, ring, next))),
             Update::Bucket(record) => {
                 let verb = verb(before.buckets(), record, ["declared", "changed", "deleted"]);
-                let what = format!("Bucket {} was {verb}.", record.bucket);
+                let is_strong = |config: &BucketConfig| config.placement.is_strong();
+                let kinds = before
+                    .buckets()
+                    .config(&record.bucket)
+                    .map(is_strong)
+                    .zip(record.config.as_ref().map(is_strong));
+                let kind = match kinds {
+                    Some((false, true)) => ", and is strong now",
+                    Some((true, false)) => ", and is eventual now",
+                    _ => "",
+                };
+                let what = format!("Bucket {} was {verb}{kind}.", record.bucket);
                 events.push(event(&format!("bucket-{verb}"), Vec::new(), what));
             }
             Update::Account(record) => {
@@ -110,6 +121,7 @@ fn of_ring(metadata: &Metadata, before: &Topology, next: &Topology) -> Vec<Event
             format!("{name} was declared lost."),
         ));
     }
+    events.extend(of_accepted_loss(metadata, before, next));
     if goes_on.is_some() {
         return events;
     }
@@ -144,6 +156,22 @@ fn of_ring(metadata: &Metadata, before: &Topology, next: &Topology) -> Vec<Event
         }
     }
     events
+}
+
+fn of_accepted_loss(metadata: &Metadata, before: &Topology, next: &Topology) -> Option<Event> {
+    let groups = next.groups().iter();
+    let again = groups.filter(|(group, founding)| founding.is_repeated && before.groups().get(group) != Some(founding));
+    let placements: BTreeSet<Placement> = again.map(|(group, _)| group.placement).collect();
+    let buckets = metadata
+        .buckets()
+        .declared()
+        .filter(|(_, config)| placements.contains(&config.placement));
+    let names: Vec<String> = buckets.map(|(bucket, _)| bucket.to_string()).collect();
+    let what = format!(
+        "A loss was accepted. These strong buckets may lack acknowledged writes: {}.",
+        some_of(&names)
+    );
+    (!names.is_empty()).then(|| event("loss-accepted", Vec::new(), what))
 }
 
 fn renamed_regions<'a>(before: &'a Topology, next: &'a Topology) -> BTreeSet<(&'a str, &'a str)> {

@@ -120,6 +120,8 @@ fn keys_stay_closed_until_the_loss_is_accepted() {
     assert_eq!(outcome(world.read(leader, &key("a"))), Outcome::None);
     assert_eq!(world.groups(leader).closed, u64::from(GROUPS));
     assert_eq!(accept_loss(&mut world).unwrap().warnings.len(), 1);
+    let (_, event) = world.node(leader).metadata().events().next().unwrap();
+    assert_eq!(event.kind, "loss-accepted");
     world.advance(10 * SECOND);
     world.assert_all(leader, "1");
     assert_eq!(world.read(leader, &key("a")), Ok(Some("2".into())));
