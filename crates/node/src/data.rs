@@ -7,6 +7,7 @@ mod participants;
 pub(crate) mod replication;
 pub(crate) mod request;
 pub(crate) mod store;
+mod storing;
 pub(crate) mod strong;
 
 use annulus_coordinator::Failure;

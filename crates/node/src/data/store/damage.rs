@@ -4,17 +4,12 @@
 //! owner. One of two other owners is not enough: a write may have been acknowledged only by this node and the second one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 
-use annulus_causality::Object;
-use annulus_coordinator::Failure;
-use annulus_ring::{Address, Bucket, Key, Layout, NodeId, PartitionId};
+use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 use annulus_storage::{EngineError, stream};
-use bytes::Bytes;
 
 use crate::cluster::Cluster;
-use crate::data::Context;
 use crate::data::store::confirmation::Cause;
 use crate::data::store::losses::Loss;
 use crate::data::store::{Store, records};
@@ -75,7 +70,7 @@ impl Store {
     }
 
     /// Begins to recover a partition that has lost data.
-    pub(super) fn recover(&mut self, cluster: &Cluster, outbox: &mut Outbox, partition: PartitionId) {
+    pub(crate) fn recover(&mut self, cluster: &Cluster, outbox: &mut Outbox, partition: PartitionId) {
         stream::abandon(&mut self.replica, partition);
         self.confirmation.unconfirm(cluster, partition);
         let last = self.replica.clocks().last_counter(partition, cluster.actor());
@@ -153,44 +148,5 @@ impl Store {
         );
         outbox.log(Severity::Error, text);
         self.failed = Some(reason);
-    }
-}
-
-impl Context<'_> {
-    /// A record cannot be read, so its partition begins to recover.
-    pub(crate) fn on_damaged_record(&mut self, partition: PartitionId, error: &dyn Display) -> Failure {
-        self.outbox.counters.damaged += 1;
-        let text = format!(
-            "A stored record is damaged: {error}. This node serves no reads from partition {partition}, and coordinates no writes to it, until it has \
-             caught up with all other owners. That happens automatically."
-        );
-        self.outbox.warn_once("damaged", text);
-        self.store.losses_mut().note(Loss::Certain);
-        self.store.doubt_data(self.cluster);
-        self.store.recover(self.cluster, self.outbox, partition);
-        Failure::Damaged {
-            detail: error.to_string(),
-        }
-    }
-
-    /// A key's record in the index cannot be read. Recovering the partition writes it again.
-    pub(crate) fn on_damaged_index(&mut self, bucket: &Bucket, scope: &Bytes, error: &dyn Display) {
-        let placement = self.catalog.bucket_config(self.cluster, bucket).placement;
-        let before_key = annulus_ring::scope(placement, bucket, b"").len();
-        let key = scope.slice(scope.len().min(before_key)..);
-        let Ok(key) = Key::parse(key) else { return };
-        if let Ok(address) = self.cluster.address(bucket, &key, placement) {
-            self.store.replica.mark_index_damaged(&address);
-            self.on_damaged_record(address.partition, error);
-        }
-    }
-
-    /// What the hints say of a key. Those that cannot be read are dropped.
-    pub(crate) fn read_hints(&mut self, address: &Address) -> Result<Object, Failure> {
-        self.store.replica.hints().joined(address).map_err(|error| {
-            self.store.drop_damaged_hints(self.cluster, self.outbox);
-            let detail = error.to_string();
-            Failure::Damaged { detail }
-        })
     }
 }

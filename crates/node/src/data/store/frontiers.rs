@@ -9,11 +9,10 @@ use std::collections::BTreeMap;
 
 use annulus_causality::CausalContext;
 use annulus_ring::{Group, PartitionId};
-use annulus_storage::{Frontier, Writes};
+use annulus_storage::Frontier;
 
 use super::Store;
 use crate::cluster::Cluster;
-use crate::data::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct Frontiers {
@@ -118,21 +117,5 @@ impl Store {
     /// Whether this node has caught up with all other owners of a group since it started or lost data. What it lacks then, nobody has applied.
     pub(crate) fn has_caught_up_in(&self, cluster: &Cluster, group: Group) -> bool {
         cluster.is_epoch_confirmed() && self.confirmation.is_confirmed(self.partition_of(group))
-    }
-}
-
-impl Context<'_> {
-    /// Applies the writes of an entry. If a record is damaged, the copy is incomplete until it has caught up.
-    pub(crate) fn apply_writes(&mut self, group: Group, writes: Writes) {
-        let partition = self.store.partition_of(group);
-        let only_closes = writes.writes.is_empty() && writes.after.has_closed_reigns(group);
-        if only_closes && self.store.copy_of(group).is_complete() {
-            let closed = writes.after.closable_reigns(group);
-            self.store.replica.close(partition, &closed);
-        }
-        self.store.frontiers.set(group, writes.after.clone());
-        if let Err(error) = self.store.replica.apply_writes(group, writes) {
-            self.on_damaged_record(partition, &error);
-        }
     }
 }

@@ -2,13 +2,11 @@
 
 use annulus_api as api;
 use annulus_causality::{CausalContext, Object};
-use annulus_coordinator::Failure;
 use annulus_protocol::{Delta, DeltaKind, WireKey};
 use annulus_ring::{Address, NodeId, Topology};
-use annulus_storage::{Applied, ApplyError, EngineError, HintError, Sender};
+use annulus_storage::{EngineError, HintError};
 
 use crate::cluster::Cluster;
-use crate::data::Context;
 use crate::data::store::Store;
 use crate::outbox::Outbox;
 use crate::stored::Replica;
@@ -73,74 +71,12 @@ impl Store {
     }
 
     #[inline]
-    fn with_own_hints(&self, address: &Address, object: Object) -> Result<Object, EngineError> {
+    pub(crate) fn with_own_hints(&self, address: &Address, object: Object) -> Result<Object, EngineError> {
         if self.has_own_hints {
             Ok(object.join(self.replica.hints().joined(address)?))
         } else {
             Ok(object)
         }
-    }
-}
-
-impl Context<'_> {
-    /// [`Store::read_stored`] for a key that is written next. If the record is damaged, the partition starts to recover.
-    pub(crate) fn read_to_write(&mut self, address: &Address) -> Result<Object, Failure> {
-        let stored = self.store.replica.read_to_write(address);
-        let stored = stored.and_then(|object| self.store.with_own_hints(address, object));
-        stored.map_err(|error| self.on_damaged_record(address.partition, &error))
-    }
-
-    /// Joins a delta into this replica. If the record is damaged, the partition starts to recover.
-    ///
-    /// Fails if this node no longer stores the partition. Its former data may not be deleted yet, and must not be mixed with new data. Also
-    /// fails while its epoch is unconfirmed.
-    pub(crate) fn apply(
-        &mut self,
-        address: &Address,
-        delta: Object,
-        dots: &CausalContext,
-        sender: Sender,
-    ) -> Result<(), Failure> {
-        check_may_apply(self.cluster, address)?;
-        let applied = self.store.replica.apply_from(sender, address, delta, dots);
-        self.check_applied(address, applied).map(drop)
-    }
-
-    /// [`Context::apply`] for a delta that comes straight from its coordinator.
-    pub(crate) fn apply_delta(&mut self, address: &Address, delta: Delta) -> Result<Applied, Failure> {
-        check_may_apply(self.cluster, address)?;
-        let applied = match delta.kind {
-            DeltaKind::Write => self.store.replica.apply_write(address, delta.object, &delta.dots),
-            DeltaKind::Merge => self.store.replica.apply_merge(address, delta.object, &delta.dots),
-            DeltaKind::Expiry => self.store.replica.apply_expiry(address, delta.object, &delta.dots),
-        };
-        self.check_applied(address, applied)
-    }
-
-    fn check_applied(&mut self, address: &Address, applied: Result<Applied, ApplyError>) -> Result<Applied, Failure> {
-        match applied {
-            Ok(applied) => Ok(applied),
-            Err(error @ ApplyError::ImplausibleDot { .. }) => Err(Failure::Damaged {
-                detail: error.to_string(),
-            }),
-            Err(error) => Err(self.on_damaged_record(address.partition, &error)),
-        }
-    }
-
-    pub(crate) fn store_hint(
-        &mut self,
-        owner: NodeId,
-        address: &Address,
-        dots: &CausalContext,
-        object: Object,
-    ) -> Result<(), HintError> {
-        debug_assert!(!address.partition.placement.is_strong(), "groups have no hints");
-        let mut hints = self.store.replica.hints_mut();
-        hints.add(owner, address, dots, object, hint_deadline(self.cluster))?;
-        self.store.has_own_hints |= owner == self.cluster.me();
-        self.outbox.counters.hints_stored += 1;
-        self.store.hint_timer.schedule(self.cluster.now());
-        Ok(())
     }
 }
 
@@ -153,24 +89,6 @@ pub(crate) fn storage_view(replica: &Replica, cluster: &Cluster) -> api::Storage
         min_free_bytes: cluster.settings().min_free_bytes,
         is_full: cluster.disks.is_full(),
     }
-}
-
-fn check_may_apply(cluster: &Cluster, address: &Address) -> Result<(), Failure> {
-    if address.partition.placement.is_strong() {
-        let reason = format!("bucket {} has just become strong; try again", address.bucket);
-        return Err(Failure::NotReady { reason });
-    }
-    if !cluster.is_epoch_confirmed() {
-        return Err(Failure::NotReady {
-            reason: "it has restarted, and other members must confirm that its ring is the present one".into(),
-        });
-    }
-    if !cluster.ring.holds(address.partition) {
-        return Err(Failure::NotReady {
-            reason: "the ring has changed, and this node does not store the key any more".into(),
-        });
-    }
-    Ok(())
 }
 
 pub(crate) fn hint_deadline(cluster: &Cluster) -> u64 {
