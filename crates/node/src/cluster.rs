@@ -112,10 +112,12 @@ impl Cluster {
         Ok((cluster, memory.incarnation))
     }
 
+    #[inline]
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
     }
 
+    #[inline]
     pub(crate) fn me(&self) -> NodeId {
         self.me
     }
@@ -129,11 +131,13 @@ impl Cluster {
     }
 
     /// The monotonic time of the current input.
+    #[inline]
     pub(crate) fn now(&self) -> Instant {
         self.time.clocks().monotonic
     }
 
     /// The cluster's time at the current input, in milliseconds since the Unix epoch.
+    #[inline]
     pub(crate) fn wall_millis(&self) -> u64 {
         self.time.clocks().wall_millis
     }

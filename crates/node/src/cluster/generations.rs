@@ -72,6 +72,7 @@ impl Generations {
     }
 
     /// A stranger does not count as reachable, and only its metadata is looked at.
+    #[inline]
     pub(crate) fn is_stranger(&self, peer: NodeId) -> bool {
         self.strangers.contains_key(&peer)
     }

@@ -22,10 +22,15 @@ impl Cluster {
 
     /// Whether the ring has other members, and this node reaches none of them.
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.topology().map(Topology::ring).is_some_and(|ring| {
-            let mut others = ring.ids().filter(|member| *member != self.me).peekable();
-            others.peek().is_some() && !others.any(|member| self.is_reachable(member))
-        })
+        let Some(topology) = self.topology() else { return false };
+        let mut has_others = false;
+        for member in topology.ring().ids() {
+            if member != self.me && self.is_reachable(member) {
+                return false;
+            }
+            has_others |= member != self.me;
+        }
+        has_others
     }
 
     /// See [`annulus_membership::Membership::is_quiet`].

@@ -59,6 +59,7 @@ impl OwnRing {
         self.formed.as_ref()
     }
 
+    #[inline]
     pub(super) fn topology(&self) -> Option<&Topology> {
         self.formed.as_ref().map(|formed| &*formed.topology)
     }
@@ -255,11 +256,13 @@ impl Cluster {
         self.ring.formed().ok_or_else(|| Failure::NotReady { reason: reason() })
     }
 
+    #[inline]
     pub(crate) fn topology(&self) -> Option<&Topology> {
         self.ring.topology()
     }
 
     /// 0 if there is no cluster yet.
+    #[inline]
     pub(crate) fn epoch(&self) -> u64 {
         self.topology().map_or(0, Topology::epoch)
     }

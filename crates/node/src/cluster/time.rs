@@ -127,6 +127,7 @@ impl ClusterTime {
     }
 
     /// The monotonic time and the cluster's time together.
+    #[inline]
     pub(crate) fn clocks(&self) -> Now {
         self.now
     }

@@ -143,6 +143,7 @@ impl ClusterTime {
     }
 
     /// The clock that this node uses instead of its own, if that is wrong.
+    #[inline]
     pub(super) fn replacement(&self) -> Option<i64> {
         match self.verdict {
             Verdict::Right => None,
@@ -200,6 +201,7 @@ impl ClusterTime {
     }
 }
 
+#[inline]
 pub(super) fn ahead_of_monotonic(wall_millis: u64, now: Instant) -> i64 {
     i64::try_from(wall_millis).unwrap_or(i64::MAX) - monotonic_millis(now)
 }
