@@ -130,11 +130,11 @@ impl Acceptor {
                     );
                 }
                 Ok((socket, address)) => {
-                    let place = self.waiting_room.enter(address.ip());
+                    let seat = self.waiting_room.enter(address.ip());
                     let mut tasks = self.tasks.borrow_mut();
                     // Remove the tasks that have ended; otherwise the set would grow for ever.
                     while tasks.try_join_next().is_some() {}
-                    tasks.spawn_local(Rc::clone(&self).serve(socket, address, place));
+                    tasks.spawn_local(Rc::clone(&self).serve(socket, address, seat));
                 }
                 Err(error) => {
                     self.warn("unknown", &format!("cannot accept connections: {error}; trying again"));
@@ -144,10 +144,10 @@ impl Acceptor {
         }
     }
 
-    async fn serve(self: Rc<Self>, socket: TcpStream, address: SocketAddr, place: Seat) {
+    async fn serve(self: Rc<Self>, socket: TcpStream, address: SocketAddr, seat: Seat) {
         prepare(&socket);
         let mut presented = None;
-        let error = match self.open_and_run(socket, address, place, &mut presented).await {
+        let error = match self.open_and_run(socket, address, seat, &mut presented).await {
             Ok(()) => return,
             // Not worth a warning: the failure detector and the dialling side notice it too.
             Err(PeerError::Io(error) | PeerError::Tls(TlsError::Io(error))) => {
@@ -175,7 +175,7 @@ impl Acceptor {
         &self,
         socket: TcpStream,
         address: SocketAddr,
-        place: Seat,
+        seat: Seat,
         presented: &mut Option<Presented>,
     ) -> Result<(), PeerError> {
         let security = &self.connections.security;
@@ -189,7 +189,7 @@ impl Acceptor {
         };
         let opened = tokio::select! {
             opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, open) => opened.unwrap_or(Err(PeerError::Silent)),
-            _ = place => Err(PeerError::Crowded),
+            _ = seat => Err(PeerError::Crowded),
         };
         let Some((stream, greeted)) = opened? else {
             return Ok(());

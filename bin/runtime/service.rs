@@ -28,7 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 struct Waiting {
     answer: oneshot::Sender<Reply>,
     writes: bool,
-    /// When it ends without the node. Only requests about keys have a timeout.
+    /// When it fails if the node has not answered. See [`timeout_of`].
     ends_at: Option<Instant>,
     /// Counts the request as one in progress until it is answered. `None` if it waits for something to happen.
     admitted: Option<Admitted>,
@@ -60,13 +60,13 @@ fn timed_out(outcome: Outcome) -> Failure {
     }
 }
 
-/// The timeout of a request about keys, which is `default` unless it has its own. `None` for other requests.
+/// The timeout of a request about keys, or of the lookup of their bucket. `None` for other requests.
 fn timeout_of(request: &Request, default: Duration) -> Option<Duration> {
     let own = match request {
         Request::Key(request) | Request::InSession { request, .. } => request.options.timeout,
         Request::List(request) => request.options.timeout,
         Request::Transaction(transaction) => transaction.timeout,
-        // A touch, among others, asks this first.
+        // Some writes, such as a touch, first look up their bucket.
         Request::GetBucket(_) => None,
         Request::Explained(request) => return timeout_of(request, default),
         _ => return None,

@@ -34,12 +34,8 @@ pub(crate) fn of(before: &Metadata, updates: &[Update]) -> Vec<Event> {
             Update::Bucket(record) => {
                 let verb = verb(before.buckets(), record, ["declared", "changed", "deleted"]);
                 let is_strong = |config: &BucketConfig| config.placement.is_strong();
-                let kinds = before
-                    .buckets()
-                    .config(&record.bucket)
-                    .map(is_strong)
-                    .zip(record.config.as_ref().map(is_strong));
-                let kind = match kinds {
+                let was_strong = before.buckets().config(&record.bucket).map(is_strong);
+                let kind = match was_strong.zip(record.config.as_ref().map(is_strong)) {
                     Some((false, true)) => ", and is strong now",
                     Some((true, false)) => ", and is eventual now",
                     _ => "",

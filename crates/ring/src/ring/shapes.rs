@@ -139,19 +139,6 @@ impl Ring {
             ..self.next_parts()?
         })?)
     }
-
-    /// [`Ring::with_shapes`] for placements in regions.
-    ///
-    /// # Errors
-    /// See there.
-    pub fn with_regions(&self, changed: BTreeMap<Placement, Regions>) -> Result<Ring, PlanError> {
-        let shapes = changed.into_iter();
-        self.with_shapes(
-            shapes
-                .map(|(placement, regions)| (placement, Shape::InRegions(regions)))
-                .gather(),
-        )
-    }
 }
 
 /// Each branch must have exactly one shape, and only what can be defined may have one.

@@ -38,7 +38,7 @@ impl Topology {
         Some(next)
     }
 
-    /// Whether a placement can get its first keys or groups. Not while lost nodes are being removed, because they would be among its owners.
+    /// Whether a new placement can get keys or groups now. It cannot while lost nodes are being removed, because they would be among its owners.
     pub fn can_begin_placement(&self) -> bool {
         self.change
             .as_ref()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_ring::{
-    MachineName, Member, NodeId, Pin, Placement, PlanError, Regions, Ring, RingError, Topology, movement, plan,
+    MachineName, Member, NodeId, Pin, Placement, PlanError, Regions, Ring, RingError, Shape, Topology, movement, plan,
     plan_with_pin,
 };
 use proptest::prelude::*;
@@ -116,7 +116,7 @@ proptest! {
         let ring = plan_with_pin(None, members, partitions(16), replicas, &Pin::new(["r"])).unwrap();
         let regions = Regions::new([("r", replicas)], None).unwrap();
         let regional = Placement::all_definable().next().unwrap();
-        let ring = ring.with_regions([(regional, regions)].into()).unwrap();
+        let ring = ring.with_shapes([(regional, Shape::InRegions(regions))].into()).unwrap();
         let next = ring.with_successors(&[(replaced.get(ring.members()).id(), successor)].into()).unwrap();
         next.placements().for_each(|placement| assert_spread(&next, placement));
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_ring::{Member, Moves, NodeId, Pin, Placement, Regions, Ring, Stage, Topology, plan, plan_with_pin};
+use annulus_ring::{Member, Moves, NodeId, Pin, Placement, Regions, Ring, Shape, Stage, Topology, plan, plan_with_pin};
 use proptest::prelude::*;
 
 use crate::common::*;
@@ -29,7 +29,8 @@ fn regional(number: usize) -> Placement {
 
 fn defined(ring: &Ring, placement: Placement, copies: &[(&str, u8)]) -> Ring {
     let regions = Regions::new(copies.iter().copied(), None).unwrap();
-    ring.with_regions(BTreeMap::from([(placement, regions)])).unwrap()
+    ring.with_shapes(BTreeMap::from([(placement, Shape::InRegions(regions))]))
+        .unwrap()
 }
 
 /// How many owners a partition has in each region.

@@ -271,17 +271,17 @@ fn needs_of_regions(
     check_regions(topology.ring(), regions)?;
     declared_config(cluster, spec, Some(placement))?;
     let reserved = Shape::InRegions(regions.clone().reserve(bucket.clone()));
-    let next = topology
-        .ring()
-        .with_shapes(BTreeMap::from([(placement, reserved.clone())]));
-    let next = next.map_err(|error| invalid(error.to_string()))?;
-    let next = if topology.change().is_some() && !topology.has_taken_effect() {
+    let next = if let Some(change) = topology.change().filter(|_| !topology.has_taken_effect()) {
         check_regions(topology.final_ring(), regions)?;
         // Writes may need the owners of both rings.
-        let fits = |ring| check_regions(ring, regions).is_ok();
-        let fits = fits(topology.old_ring()) && topology.change().is_some_and(|change| fits(&change.next));
-        topology.define_during_change(placement, &reserved).filter(|_| fits)
+        let fits = [topology.old_ring(), &change.next]
+            .iter()
+            .all(|ring| check_regions(ring, regions).is_ok());
+        fits.then(|| topology.define_during_change(placement, &reserved))
+            .flatten()
     } else {
+        let next = topology.ring().with_shapes(BTreeMap::from([(placement, reserved)]));
+        let next = next.map_err(|error| invalid(error.to_string()))?;
         topology.define(next.clone()).or_else(|| {
             let moves = moves(&describe_plan(cluster, control.store, topology, &next, Vec::new()));
             topology.begin(next, BTreeSet::new(), moves)
