@@ -105,12 +105,12 @@ pub(crate) enum Change {
         #[command(flatten)]
         options: Options,
     },
-    /// Remove nodes that will never return, if `remove --lost` is refused or the node that ran `recover` is lost too; or reopen keys of strong buckets with --accept-loss
+    /// Remove nodes that will never return, if `remove --lost` is refused or the node that ran `recover` is lost too; or reopen keys that have lost most of their copies, with --accept-loss
     Recover {
         /// The nodes that are down and will not return, or machine:NAME; writes that only they have are lost
         #[arg(required_unless_present = "accept_loss")]
         lost: Vec<String>,
-        /// Open the keys of strong buckets that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
+        /// Open the keys that have lost most of their copies, with what the other copies have; acknowledged writes may be lost
         #[arg(long)]
         accept_loss: bool,
         #[command(flatten)]
@@ -189,19 +189,16 @@ impl Change {
 }
 
 impl Options {
-    pub(super) async fn make(self, mut change: RingChange) -> Result<(), Failure> {
+    pub(super) async fn make(self, change: RingChange) -> Result<(), Failure> {
         let client = self.target.client()?;
         let by_nodes = with_node_names(&client, &change).await?;
         let leaving: Vec<&String> = by_nodes.lost.iter().chain(by_nodes.replace.keys()).collect();
         if !leaving.is_empty() {
             await_verdict(&client, &leaving).await?;
         }
-        let Some(plan) = self.agreed_plan(&client, &change).await? else {
+        let Some(begun) = self.begin(&client, &change).await? else {
             return Ok(());
         };
-        // If the ring has changed since, the plan that was shown is no longer right.
-        change.if_epoch = Some(plan.epoch);
-        let begun = client.change_ring(&change).await.map_err(undecided)?;
         let id = begun.id.clone().unwrap_or_default();
         if change.accept_loss && change.lost.is_empty() {
             return self.reopen(&client, &begun).await;
@@ -234,6 +231,26 @@ impl Options {
                 "\nchange {id} has begun; `annulus ring changes` shows its progress{undo}"
             ))
         }
+    }
+
+    /// Begins a change as its plan has shown it. If the ring has changed since, there is another plan. `None` if only the plan is wanted.
+    async fn begin(&self, client: &Client, change: &RingChange) -> Result<Option<RingPlan>, Failure> {
+        while let Some(plan) = self.agreed_plan(client, change).await? {
+            let planned = RingChange {
+                if_epoch: Some(plan.epoch),
+                ..change.clone()
+            };
+            let error = match client.change_ring(&planned).await {
+                Ok(begun) => return Ok(Some(begun)),
+                Err(error) => error,
+            };
+            let is_refused = error.status() == Some(409) && error.outcome() != Some(Outcome::Unknown);
+            if !is_refused || client.ring().await?.epoch <= plan.epoch {
+                return Err(undecided(error));
+            }
+            eprintln!("\nthe ring has changed meanwhile, so here is a new plan\n");
+        }
+        Ok(None)
     }
 
     /// Shows the plan of a change, and asks whether to begin it. `None` if only the plan is wanted.
