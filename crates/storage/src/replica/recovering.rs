@@ -23,14 +23,17 @@ pub(super) struct Recovering {
 
 impl Recovering {
     pub(super) fn load(disk: &Disk<impl Engine>) -> Result<Recovering, EngineError> {
-        let Some(payload) = disk.read(Space::Meta, RECOVERING)? else {
-            return Ok(Recovering::default());
+        let decode = |payload| {
+            record::decode(Space::Meta, RECOVERING, payload, |reader| {
+                Ok((reader.u8("recovering")? != 0, record::read_partitions(reader)?))
+            })
         };
-        let decoded = record::decode(Space::Meta, RECOVERING, payload, |reader| {
-            Ok((reader.u8("recovering")? != 0, record::read_partitions(reader)?))
-        });
-        // If the record cannot be decoded, any partition may be recovering.
-        let (all, exceptions) = decoded.unwrap_or((true, BTreeSet::new()));
+        let stored = disk.read(Space::Meta, RECOVERING);
+        let (all, exceptions) = match stored.and_then(|payload| payload.map(decode).transpose()) {
+            // Any partition may be recovering.
+            Err(error) if error.is_damage() && error.usable() => (true, BTreeSet::new()),
+            stored => stored?.unwrap_or_default(),
+        };
         Ok(Recovering {
             all,
             exceptions,

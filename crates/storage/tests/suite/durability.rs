@@ -120,6 +120,15 @@ fn a_damaged_log_makes_partitions_recover() {
 }
 
 #[test]
+fn all_partitions_recover_if_the_record_of_which_do_is_damaged() {
+    let engine = engine_with_a_record_in_every_space();
+    let mut batch = Batch::new();
+    batch.put(Space::Meta, b"doubts".to_vec(), b"no valid checksum".to_vec());
+    engine.clone().apply(batch).unwrap();
+    assert!(open(&engine).unwrap().is_recovering(address("k").partition));
+}
+
+#[test]
 fn damaged_metadata_and_indexes_are_reported() {
     let damaged = |space: Space| {
         let engine = engine_with_a_record_in_every_space();
