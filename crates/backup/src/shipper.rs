@@ -189,6 +189,10 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
     }
 
     async fn try_round(&mut self, round: &mut Round) -> Result<(), Stop> {
+        debug_assert!(
+            self.watch.is_none() || self.writer.is_none(),
+            "after another process, the newest file must be read"
+        );
         if self.stands_by().await? {
             round.pause = self.schedule.interval.min(TAKEOVER / 4);
             return Ok(());
@@ -222,6 +226,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
             self.adapt_snapshot_bytes(self.machine.elapsed().saturating_sub(began));
         }
         self.id = Some(writer.header.id.clone());
+        debug_assert!(writer.header.number >= newest, "no file is written twice");
         let is_quiet = round.point.is_some() && writer.header.number == newest;
         self.renew_latest(&mut writer, is_quiet, round).await;
         self.renew_consumer(&mut writer, round).await?;
@@ -416,6 +421,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
     async fn take_snapshots(&self, writer: &mut Writer, next_round: Duration, round: &mut Round) -> Result<(), Stop> {
         let now = self.machine.elapsed();
         let end = now + next_round.saturating_sub(now) / 2;
+        debug_assert!(round.point.is_some(), "points come before snapshots");
         let due = writer
             .header
             .buckets

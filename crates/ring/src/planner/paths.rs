@@ -80,11 +80,19 @@ impl Holdings {
 
     fn add(&mut self, node: u16, partition: u32) {
         let held = &mut self.0[usize::from(node)];
+        debug_assert!(
+            held.binary_search(&partition).is_err(),
+            "a node has one copy of a partition"
+        );
         held.insert(held.partition_point(|&other| other < partition), partition);
     }
 
     fn remove(&mut self, node: u16, partition: u32) {
         let held = &mut self.0[usize::from(node)];
+        debug_assert!(
+            held.binary_search(&partition).is_ok(),
+            "a node gives up only what it has"
+        );
         held.remove(held.partition_point(|&other| other < partition));
     }
 }
@@ -240,6 +248,7 @@ impl<'a> Search<'a> {
             });
             state = step.from;
         }
+        debug_assert!(!hops.is_empty(), "each path moves a copy, so balancing ends");
         hops.reverse();
         Some(hops)
     }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use annulus_sorting::Gather as _;
-
 use super::{Parts, Ring, RingError};
 use crate::key::Bucket;
 use crate::layout::Layout;

@@ -182,6 +182,10 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: LogPlace) -> Result<Pulled,
             _ => Refusal::TooOld,
         })?;
     let mut pulled = empty_pull(place_in_log(cluster, logged.until));
+    debug_assert!(
+        logged.changes.iter().all(|change| change.until <= logged.until),
+        "the next page begins after all entries of this one"
+    );
     pulled.is_complete = logged.is_complete;
     let positions = pull.part.positions();
     let (mut sent, mut bytes) = (BTreeSet::new(), 0);
@@ -192,6 +196,10 @@ fn read_log(cx: &mut Context<'_>, pull: &Pull, from: LogPlace) -> Result<Pulled,
             continue;
         }
         let object = read_for_feed(cx, &change.address)?;
+        debug_assert!(
+            change.address.key.as_bytes().starts_with(&pull.prefix),
+            "rights may be limited to the prefix"
+        );
         if is_echo(pull, change, &object) {
             continue;
         }
@@ -239,6 +247,7 @@ pub(super) fn event_of(
     change: &LoggedChange,
     object: Object,
 ) -> Result<KeyEvent, Refusal> {
+    debug_assert_eq!(change.address.bucket, pull.bucket, "a feed shows one bucket");
     let (cluster, catalog) = (cx.cluster, cx.catalog);
     if let Values::Exported { receiver, .. } = pull.values {
         return export_event(cluster, catalog, &change.address, object, receiver);
@@ -355,6 +364,10 @@ pub(super) fn read_for_feed(cx: &mut Context<'_>, address: &Address) -> Result<O
     if is_strong && !cx.store.copy_of(strong::group_of(address)).is_exact() {
         return Err(Refusal::Recovering);
     }
+    debug_assert!(
+        cx.cluster.ring.holds(address.partition),
+        "a key that is not stored here would look deleted"
+    );
     let object = cx.store.replica.read(address).map_err(|error| {
         cx.on_damaged_record(address.partition, &error);
         Refusal::Damaged

@@ -119,6 +119,10 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let ends = ends.gather();
         (places, ends)
     };
+    debug_assert!(
+        places.keys().all(can_serve),
+        "a node that has refused is not asked again"
+    );
     let from = |place: &LogPlace| match &position.snapshot {
         Some(next) => PullFrom::Keys(next.clone()),
         None => PullFrom::Log(*place),
@@ -159,6 +163,10 @@ fn cover_of(
         }
         able.for_each(|owner| covers.entry(*owner).or_default().push(index));
     }
+    debug_assert!(
+        covers.keys().all(|node| nodes.contains_key(node)),
+        "a source needs a known place"
+    );
     let first = first.filter(|node| covers.contains_key(node)).unwrap_or(cluster.me());
     Some(set_cover(cluster, needs, covers, first))
 }
@@ -220,6 +228,10 @@ pub(super) fn pulls(cluster: &Cluster, work: &ChangesWork) -> Vec<(NodeId, Pull)
         .div_ceil(if is_sparse { 1 } else { sources.asked.len().max(1) });
     // While a source has gaps, the others must serve its keys, too.
     let divides_keys = sources.gaps_end.is_empty() && !request.values.needs_all_owners();
+    debug_assert!(
+        sources.places.keys().all(|node| sources.asked.contains_key(node)),
+        "each place in the token moves on"
+    );
     let mut before = Vec::new();
     let pulls = sources.asked.iter().map(|(node, from)| {
         let pull = Pull {

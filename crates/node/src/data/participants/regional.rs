@@ -119,6 +119,10 @@ pub(super) fn regional_participants<K: Ord>(
             }
         }
     }
+    debug_assert!(
+        remote.iter().all(|(owner, _)| *owner != cluster.me()),
+        "no message to oneself crosses regions"
+    );
     // Nodes in other regions neither stand in for owners here nor keep hints for them.
     let fallbacks = fallbacks.iter().copied().filter(|node| {
         *node != cluster.me()
