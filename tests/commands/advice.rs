@@ -84,10 +84,27 @@ fn most_nodes_are_down() {
         succeeds(&cluster, "status").matches(" down ").count() >= 2
     });
     let recover = advice(&cluster, "node-down").remove(0);
-    succeeds(&cluster, &format!("{recover} --yes"));
+    let plan = succeeds(&cluster, &format!("{recover} --yes"));
+    assert!(plan.contains("--accept-loss`: bucket locks"), "{plan}");
     follow(&cluster, "groups-closed", &advice(&cluster, "groups-closed")[0], &[]);
     eventually("the recovery", || trouble(&cluster, "node-down").is_none());
     succeeds(&cluster, "put locks k w");
+}
+
+#[test]
+fn most_owners_are_empty() {
+    let mut cluster = Cluster::start_with(3, &["--partitions", "16"]);
+    succeeds(&cluster, "put b k v --w 3");
+    for node in [1, 2] {
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.flag(node, "--data-dir")).unwrap();
+        cluster.remove_flag(node, "--bootstrap-expect");
+    }
+    [1, 2].into_iter().for_each(|node| cluster.launch(node));
+    let command = advice(&cluster, "owners-empty").remove(0);
+    assert_eq!(cluster.get(0, "/v1/kv/b/k").status, 503);
+    follow(&cluster, "owners-empty", &command, &[]);
+    eventually("the refill", || cluster.get(1, "/v1/kv/b/k?r=3").status == 200);
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub struct RingChange {
     /// Let the remaining nodes decide alone, because most of the voters are lost. It also overrules an earlier recovery that only a lost node knows.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub recover: bool,
-    /// Open the keys of strong buckets that have lost most of their copies, with what the remaining copies have. Acknowledged writes may be lost.
+    /// Open the keys that have lost most of their copies, with what the remaining copies have. Acknowledged writes may be lost.
     /// Alone, or together with `recover`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accept_loss: bool,

@@ -45,6 +45,8 @@ pub struct Advertised {
     pub replica: u64,
     /// What that replica does.
     pub role: Role,
+    /// Whether it has begun on an empty directory, and has yet to be refilled.
+    pub is_empty: bool,
 }
 
 /// A state of the cluster's metadata. The default is that of a node without any.
@@ -116,6 +118,7 @@ const IS_CANDIDATE: u8 = 1 << 2;
 const IS_WELCOME: u8 = 1 << 3;
 const IS_QUIET: u8 = 1 << 4;
 const IS_ALARM: u8 = 1 << 5;
+const IS_EMPTY: u8 = 1 << 6;
 const HAS_PROPOSAL: u8 = 1;
 const HAS_VOTE: u8 = 1 << 1;
 const INVITES: u8 = 1 << 2;
@@ -129,9 +132,10 @@ impl Gossip {
             Some(Formation::Welcome { .. }) => IS_WELCOME,
         };
         let pace = flag(self.pace == Pace::Quiet, IS_QUIET) | flag(self.pace == Pace::Alarm, IS_ALARM);
+        let state = flag(self.hears_you, HEARS_YOU) | flag(self.advertised.is_empty, IS_EMPTY);
         put_u8(
             out,
-            flag(self.hears_you, HEARS_YOU) | flag(self.members.is_some(), HAS_MEMBERS) | formation | pace,
+            state | flag(self.members.is_some(), HAS_MEMBERS) | formation | pace,
         );
         put_varint(out, self.clock.nanos());
         put_varint(out, self.incarnation);
@@ -171,7 +175,7 @@ impl Gossip {
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let flags = reader.u8("gossip")?;
         let formation = flags & (IS_CANDIDATE | IS_WELCOME);
-        let pace = match flags & !(IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU) {
+        let pace = match flags & !(IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU | IS_EMPTY) {
             0 => Pace::Regular,
             IS_QUIET => Pace::Quiet,
             IS_ALARM => Pace::Alarm,
@@ -200,6 +204,7 @@ impl Gossip {
                     number => Role::Leader(number - 1),
                 },
                 replica: fingerprint(reader)?,
+                is_empty: flags & IS_EMPTY != 0,
             },
             members_fingerprint: fingerprint(reader)?,
             members: if flags & HAS_MEMBERS == 0 {

@@ -41,6 +41,8 @@ pub enum Update {
     Account(Box<AccountRecord>),
     /// A link is added, changed or removed.
     Link(Box<LinkRecord>),
+    /// An operator gives up the directories that these nodes had before their empty ones.
+    Refill(Vec<String>),
 }
 
 /// What a decision is about. Commands without a common subject do not disturb each other.
@@ -86,7 +88,7 @@ impl Command {
             Update::Bucket(record) => record.version(),
             Update::Account(record) => record.version(),
             Update::Link(record) => record.version(),
-            Update::Seal(_) | Update::Unseal(_) => 0,
+            Update::Seal(_) | Update::Unseal(_) | Update::Refill(_) => 0,
         };
         self.updates.iter().map(number).max().unwrap_or(0)
     }
@@ -95,7 +97,7 @@ impl Command {
         let mut subjects = Vec::new();
         for update in &self.updates {
             match update {
-                Update::Ring(_) => subjects.push(Subject::Ring),
+                Update::Ring(_) | Update::Refill(_) => subjects.push(Subject::Ring),
                 Update::Bucket(record) => {
                     let placement = record.config.as_ref().map(|config| config.placement);
                     let depends_on_ring = placement.is_some_and(|new| new.is_definable() || new.is_strong());
@@ -132,6 +134,7 @@ wire_enum!(Update {
     3 => Unseal(bucket),
     4 => Account(record),
     5 => Link(record),
+    6 => Refill(nodes),
 });
 
 wire_enum!(Subject {

@@ -49,6 +49,13 @@ pub(crate) fn of(before: &Metadata, updates: &[Update]) -> Vec<Event> {
                 events.push(event(&format!("account-{verb}"), Vec::new(), what));
             }
             Update::Link(record) => events.push(of_link(before, record)),
+            Update::Refill(nodes) => {
+                let what = format!(
+                    "A loss was accepted. Writes that only the earlier directories of {} had are missing.",
+                    some_of(nodes)
+                );
+                events.push(event("loss-accepted", nodes.clone(), what));
+            }
             Update::Seal(_) | Update::Unseal(_) => {}
         }
     }
@@ -93,9 +100,7 @@ fn of_link(before: &Metadata, record: &LinkRecord) -> Event {
     let role = |record: &LinkRecord| record.link.as_ref().map(|link| link.role);
     let (kind, what) = match role(record) {
         None => ("link-removed", "was removed"),
-        now if now == before.links().get(&record.name).and_then(role) => {
-            ("link-changed", "was changed, or has got a task")
-        }
+        now if now == before.links().get(&record.name).and_then(role) => ("link-changed", "was changed"),
         Some(LinkRole::Promoted) => ("link-promoted", "was promoted, so its buckets take writes"),
         Some(LinkRole::Standby) => ("link-standby", "has made its buckets a standby, so they take no writes"),
         Some(LinkRole::Active) => ("link-active", "follows its source, and its buckets take writes"),

@@ -41,6 +41,8 @@ pub(crate) struct Ledger {
     pub(crate) seals: Vec<Seal>,
     /// The last decision of this generation that has sealed a strong bucket, or 0.
     strong_sealed: u64,
+    /// How often an [`Update::Refill`] was decided.
+    refills: u64,
     /// The last decisions, the latest last.
     decisions: Vec<Decision>,
     /// What they have changed, each with its [time](Command::time_ms), the latest last.
@@ -180,6 +182,7 @@ impl Metadata {
                 }
                 Update::Seal(bucket) => self.add_seal(bucket, edition.index, command),
                 Update::Unseal(bucket) => self.unseal(bucket),
+                Update::Refill(_) => self.ledger.refills += 1,
                 Update::Account(record) => accounts.push((**record).clone()),
                 Update::Link(record) => {
                     changed.extend(self.links.merge([(**record).clone()]).then_some(Part::Links));
@@ -317,6 +320,11 @@ impl Metadata {
         edition.generation == self.edition().generation && edition.index >= self.ledger.strong_sealed
     }
 
+    /// How often an [`Update::Refill`] was decided.
+    pub fn refills(&self) -> u64 {
+        self.ledger.refills
+    }
+
     /// What the last decisions have changed, each with its time, the latest first.
     pub fn events(&self) -> impl Iterator<Item = (u64, &Event)> {
         self.ledger
@@ -342,6 +350,7 @@ wire_struct!(Ledger {
     founders,
     seals,
     strong_sealed,
+    refills,
     decisions,
     events
 });

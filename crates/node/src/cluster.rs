@@ -7,6 +7,7 @@
 
 pub(crate) mod disk_space;
 pub(crate) mod distance;
+pub(crate) mod empty;
 pub(crate) mod epoch;
 mod full_connections;
 pub(crate) mod generations;

@@ -456,6 +456,11 @@ impl Node {
         self.store.is_given_up
     }
 
+    /// Whether most owners of some keys have started on empty directories, so that an operator must accept the loss.
+    pub fn knows_empty_majority(&self) -> bool {
+        !crate::cluster::empty::empty_majorities(&self.cluster).is_empty()
+    }
+
     /// The process that has taken this node's place in the cluster. The node serves nothing any more, and must stop.
     pub fn replaced_by(&self) -> Option<&MemberRecord> {
         self.cluster.membership().replaced_by()

@@ -183,6 +183,8 @@ pub(crate) struct World {
     pub(crate) deaths: Vec<Nanos>,
     /// No messages are lost or duplicated at random.
     pub(crate) is_calm: bool,
+    /// When the operator looks for empty nodes again.
+    looks_for_empty_at: Nanos,
 }
 
 impl World {
@@ -223,6 +225,7 @@ impl World {
             resized_at: None,
             deaths: Vec::new(),
             is_calm: true,
+            looks_for_empty_at: 0,
         };
         for index in 0..count {
             let mut settings = settings::of_node(plan, index, partitions);
@@ -602,11 +605,18 @@ impl World {
             return;
         }
         let Some(deadline) = state.next_deadline() else { return };
+        let accepts_loss = self.looks_for_empty_at <= now && {
+            self.looks_for_empty_at = now + 1000 * MILLISECOND;
+            state.knows_empty_majority()
+        };
         let at = process.world_time(deadline).max(now + MICROSECOND);
         if process.timer_at.is_none_or(|timer| at < timer) {
             process.timer_at = Some(at);
             let starts = process.starts;
             self.queue.push(at, Event::Timer { node, starts });
+        }
+        if accepts_loss {
+            self.accept_loss(node);
         }
     }
 

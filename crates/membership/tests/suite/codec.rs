@@ -142,6 +142,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                         mark: ring as u16,
                     },
                     unfinished: epoch,
+                    is_empty: ring % 2 == 1,
                     replica: buckets,
                     role: annulus_membership::Role::Leader(epoch / 2 + 1),
                 },

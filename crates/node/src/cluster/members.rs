@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use annulus_causality::Instant;
 use annulus_coordinator::{Failure, Outcome};
 use annulus_membership::{Advertised, Liveness, MemberState};
-use annulus_ring::{Member, NodeId, Topology};
+use annulus_ring::{Member, NodeId};
 use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::{Cluster, records};

@@ -4,6 +4,7 @@ use annulus_membership::{Advertised, Edition, Role};
 use annulus_ring::NodeId;
 
 use crate::cluster::Cluster;
+use crate::cluster::empty::{MOUNT_OR_ACCEPT, empty_majorities, why_not_refilled};
 
 impl Cluster {
     /// The edition of this node's metadata. It may not be durable yet.
@@ -42,11 +43,11 @@ impl Cluster {
         said.is_some_and(|said| self.generations.lineage().includes(said.edition))
     }
 
-    /// Whether there is a leader, or will be one without an operator's help. If all members run, they can always begin a new generation.
+    /// Whether there is a leader, or will be one without an operator's help. If all members run and most have their data, they can begin a new generation.
     pub(crate) fn may_decide(&self) -> bool {
         self.count_able_voters() > self.ring.voters().len() / 2
             || self.leader().is_some()
-            || self.members_if_all_reachable().is_some()
+            || (self.members_if_all_reachable().is_some() && empty_majorities(self).is_empty())
     }
 
     fn count_able_voters(&self) -> usize {
@@ -62,6 +63,9 @@ impl Cluster {
         }
         let mut absent = self.ring.members();
         absent.retain(|member| !self.is_reachable(*member));
+        if let Some(why) = why_not_refilled(self).filter(|_| absent.is_empty()) {
+            return format!("{why}; {MOUNT_OR_ACCEPT}");
+        }
         let need = if self.generations.lineage().is_imported() {
             "after the upgrade, all nodes must have run together once".to_owned()
         } else {

@@ -21,6 +21,7 @@ use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Vouching;
 use annulus_ring::{NodeId, Topology};
 
+use crate::cluster::empty::{MOUNT_OR_ACCEPT, why_not_refilled};
 use crate::cluster::{Cluster, records};
 use crate::io::Severity;
 use crate::outbox::Outbox;
@@ -110,6 +111,8 @@ impl Cluster {
             )
         } else if self.awaits_later_members() {
             "a few seconds for members that were added after its backup".to_owned()
+        } else if let Some(why) = why_not_refilled(self).filter(|_| !self.is_current()) {
+            format!("for an operator: {why}; {MOUNT_OR_ACCEPT}")
         } else if !self.is_current() {
             "until the members have agreed on the ring to go on with".to_owned()
         } else {

@@ -50,8 +50,8 @@ pub(crate) struct Log {
     syncing: VecDeque<Syncing>,
     /// The peers that wait to hear what is durable.
     waiting: BTreeSet<NodeId>,
-    /// The generation, ID and role that all peers were told last.
-    told: (u64, u64, Role),
+    /// The generation, ID, role and emptiness that all peers were told last.
+    told: (u64, u64, Role, bool),
     /// The edition of a second ago. A peer that lacks only later decisions may be about to get them.
     pub(super) settled: Edition,
     election: Option<Election>,
@@ -125,6 +125,7 @@ impl Log {
             unfinished: 0,
             replica: self.replica.id(),
             role: if self.votes() { Role::Voter } else { Role::Learner },
+            is_empty: false,
         }
     }
 
@@ -149,6 +150,7 @@ impl Log {
         };
         Advertised {
             unfinished: store.unfinished(cluster),
+            is_empty: store.recovery.is_empty(),
             role,
             ..self.durable
         }
@@ -308,7 +310,7 @@ impl ControlPlane {
         }
         let said = cluster.advertised(cluster.me()).unwrap_or_default();
         let mut peers = std::mem::take(&mut log.waiting);
-        let news = (said.edition.generation, said.replica, said.role);
+        let news = (said.edition.generation, said.replica, said.role, said.is_empty);
         if std::mem::replace(&mut log.told, news) != news {
             peers = cluster.reachable_others();
         }

@@ -28,7 +28,7 @@ pub(super) fn change_metadata(
     proposer: Option<NodeId>,
     change: impl FnOnce(&mut Metadata) -> BTreeSet<Part>,
 ) -> bool {
-    let before = control.cluster.edition();
+    let (before, refills) = (control.cluster.edition(), control.catalog.metadata().refills());
     let mut changed = control.catalog.change(change);
     if changed.is_empty() {
         return false;
@@ -40,6 +40,13 @@ pub(super) fn change_metadata(
     } else if before.generation != metadata.edition().generation {
         let text = "The cluster has begun a new generation. Nodes that have gone on without it are ignored.";
         control.outbox.log(Severity::Info, text.into());
+    }
+    if before != Edition::default() && metadata.refills() != refills {
+        debug_assert!(
+            changed.contains(&Part::Ring),
+            "a loss is accepted with an epoch of its own"
+        );
+        control.store.set_empty(false);
     }
     for part in &changed {
         control.store.put(part.name(), &metadata.part(*part));
@@ -303,6 +310,7 @@ pub(crate) fn log_ignored_options(cluster: &Cluster, outbox: &mut Outbox) {
 
 pub(crate) fn advertise(control: &mut Control<'_>) {
     control.store.watch_stragglers(control.cluster);
+    control.store.note_refilled(control.cluster);
     let advertised = control.log.advertised(control.cluster, control.store);
     control.cluster.membership_mut().advertise(advertised);
     control.cluster.note_silent_members();

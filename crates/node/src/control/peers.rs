@@ -193,6 +193,7 @@ impl ControlPlane {
                 control.cluster.persist_members(control.store);
                 // The ring may already assign partitions to this node, and it has no data of them.
                 control.store.recover_all(control.cluster, control.outbox);
+                control.store.set_empty(true);
                 control.outbox.push(Effect::Formed {
                     cluster: id.to_string(),
                     copies: None,

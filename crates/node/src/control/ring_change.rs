@@ -23,6 +23,7 @@ use self::awaited::awaited;
 use self::founding::without_abandoned_groups;
 use self::plan::plan_change;
 use self::view::change_view;
+use crate::cluster::empty::empty_majorities;
 use crate::control::Control;
 use crate::control::changes::{News, Next, Wish};
 
@@ -32,11 +33,17 @@ pub(crate) struct Begin {
     spec: api::RingChange,
     /// What it has proposed last, and the ID of that change.
     proposed: Option<(api::RingPlan, Option<u64>)>,
+    /// Whether it gives up the directories of empty nodes. They may have been most of the voters.
+    refills: bool,
 }
 
 impl Begin {
     pub(crate) fn new(spec: api::RingChange) -> Begin {
-        Begin { spec, proposed: None }
+        Begin {
+            spec,
+            proposed: None,
+            refills: false,
+        }
     }
 }
 
@@ -49,11 +56,17 @@ impl Wish for Begin {
         let (next, plan) = plan_change(control, &self.spec)?;
         // Accepting a loss moves nothing, so it has no progress to ask for.
         self.proposed = Some((plan, next.change().map(|change| change.id)));
-        Ok(Next::Propose(vec![update(control, next)]))
+        let empty = empty_majorities(control.cluster);
+        self.refills = self.spec.accept_loss && !empty.is_empty();
+        let names = || empty.iter().map(|node| control.cluster.name_of(*node)).collect();
+        let refill = self.refills.then(|| Update::Refill(names()));
+        Ok(Next::Propose(
+            [update(control, next)].into_iter().chain(refill).collect(),
+        ))
     }
 
     fn is_recovery(&self) -> bool {
-        self.spec.recover && !self.spec.lost.is_empty()
+        self.refills || (self.spec.recover && !self.spec.lost.is_empty())
     }
 
     fn without_leader(&self, detail: String) -> Failure {

@@ -3,6 +3,7 @@
 use annulus_api as api;
 use annulus_coordinator::{Answer, Failure, Request};
 
+use crate::empty_owners::refill;
 use crate::ring_changes::{KEYS, add, await_state, begin, change, join, latest, names, read_all, remove, write_all};
 use crate::testbed::DECISIONS;
 use crate::testbed::{MINUTE, SECOND, World, id, strict, values};
@@ -266,13 +267,14 @@ fn old_owners_that_have_lost_their_disks_take_no_closed_write_for_deleted() {
         world.watch.deaf = vec![(id("n2"), "CaughtUp")];
         world.start(id("n4"));
         world.start(id("n5"));
+        // Most voters have lost their disks, so all members must first begin a new generation.
+        world.watch.lose = vec!["CaughtUp"];
+        world.advance(3 * SECOND);
+        refill(&mut world);
         if is_cancelled {
-            // Most voters have lost their disks, so all members must first begin a new generation.
-            world.watch.lose = vec!["CaughtUp"];
-            world.advance(3 * SECOND);
             cancel(&mut world).unwrap();
-            world.watch.lose.clear();
         }
+        world.watch.lose.clear();
         world.advance(30 * SECOND);
         world.watch.deaf.clear();
         world.advance(2 * MINUTE);

@@ -49,7 +49,11 @@ fn voters_that_lost_their_disks_name_the_voter_they_need() {
     let refusal = begin(&mut world, &lose(&["n4"])).unwrap_err().to_string();
     assert!(refusal.contains("start n4"), "{refusal}");
     assert!(refusal.contains("annulus ring recover"), "{refusal}");
-    change(&mut world, &recover(&["n4"]));
+    let recovery = api::RingChange {
+        accept_loss: true,
+        ..recover(&["n4"])
+    };
+    change(&mut world, &recovery);
 }
 
 pub(crate) fn lose(lost: &[&str]) -> api::RingChange {

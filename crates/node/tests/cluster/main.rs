@@ -11,6 +11,7 @@ mod costs;
 mod decisions;
 mod declarations;
 mod defaults;
+mod empty_owners;
 mod epochs;
 mod expiry;
 mod explanations;

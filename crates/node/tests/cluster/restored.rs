@@ -280,6 +280,10 @@ fn one_backup_is_enough_if_the_other_members_are_empty() {
         world.start(node);
     }
     world.advance(30 * SECOND);
+    let refusal = world.get(id("n1"), "k", strict()).unwrap_err().to_string();
+    assert!(refusal.contains("--accept-loss"), "{refusal}");
+    crate::empty_owners::accept_loss(&mut world).unwrap();
+    world.advance(10 * SECOND);
     assert_eq!(values(&world.get(id("n2"), "k", strict()).unwrap()), ["old"]);
     world.put(id("n1"), "k", "new", None, strict()).unwrap();
 }

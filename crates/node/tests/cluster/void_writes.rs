@@ -4,6 +4,7 @@ use annulus_causality::ConflictPolicy;
 use annulus_coordinator::Options;
 use annulus_ring::NodeId;
 
+use crate::empty_owners::refill;
 use crate::lost_nodes::lose;
 use crate::recovery::{copy, from_one, put_back};
 use crate::restored::start_restored;
@@ -61,6 +62,8 @@ fn miss_a_ballot(world: &mut World, node: NodeId) {
     let disk = copy(world, node);
     world.wipe(node);
     world.start(node);
+    world.advance(5 * SECOND);
+    refill(world);
     world.advance(MINUTE);
     world.kill(node);
     put_back(world, node, disk);

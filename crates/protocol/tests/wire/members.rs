@@ -113,6 +113,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                 },
                 epoch,
                 unfinished,
+                is_empty: generation % 2 == 1,
                 replica,
                 role: [Role::Learner, Role::Voter, Role::Leader(epoch / 2 + 1)][replica as usize % 3],
             }

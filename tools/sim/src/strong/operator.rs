@@ -87,13 +87,7 @@ impl Strong {
             groups.closed > 0 || (groups.without_leader > 0 && self.healed_at.is_none() && self.rng.random_bool(0.1));
         if wants && (self.plan.accepts_early || self.healed_at.is_some()) {
             let node = self.rng.random_range(0..world.count());
-            world.operate(
-                node,
-                Request::ChangeRing(api::RingChange {
-                    accept_loss: true,
-                    ..api::RingChange::default()
-                }),
-            );
+            world.accept_loss(node);
         }
     }
 }

@@ -27,6 +27,15 @@ impl World {
         OPERATOR_NUMBERS + self.operations
     }
 
+    /// `annulus ring recover --accept-loss`.
+    pub(crate) fn accept_loss(&mut self, node: usize) {
+        let change = annulus_api::RingChange {
+            accept_loss: true,
+            ..Default::default()
+        };
+        self.operate(node, Request::ChangeRing(change));
+    }
+
     pub(super) fn on_reply(&mut self, node: usize, id: ClientId, reply: Reply) {
         let (reply, wrong) = explanations::check(reply);
         if let Some(wrong) = wrong {

@@ -9,6 +9,7 @@ use annulus_sorting::{Gather as _, Order as _};
 
 use self::Urgency::{Critical, Note, Warning};
 use super::availability::{FewCopies, subject};
+use crate::cluster::empty::MOUNT_OR_ACCEPT;
 use crate::cluster::machines::MachineRisk;
 use crate::wording::{and, counted, roughly};
 
@@ -34,6 +35,8 @@ pub(super) struct Facts {
     pub(super) unreached: Vec<String>,
     /// Whether too few of the others are left to change the ring.
     pub(super) lacks_voters: bool,
+    /// The nodes that are not refilled, because they are most owners of some keys.
+    pub(super) empty: Vec<String>,
     /// How many copies a key is meant to have.
     pub(super) replicas: u8,
     /// How many more nodes that needs.
@@ -305,6 +308,19 @@ fn between_nodes(overview: &api::Overview, items: &mut Items) {
 }
 
 fn requests(overview: &api::Overview, facts: &Facts, items: &mut Items) {
+    if !facts.empty.is_empty() {
+        let what = format!(
+            "{} have started on empty directories, so some keys have lost most of their copies. Requests for them fail.",
+            and(&facts.empty)
+        );
+        items.add(
+            Critical,
+            "owners-empty",
+            &facts.empty,
+            what,
+            capitalised(&sentence(MOUNT_OR_ACCEPT)),
+        );
+    }
     if facts.without_quorum > 0 {
         let which = if facts.regions.len() > 1 {
             " of buckets without regions"

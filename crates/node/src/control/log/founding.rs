@@ -4,6 +4,7 @@
 //! that the new one lacks, unless nodes that were declared lost go on by themselves. Only the first of the members begins it, so there are not two.
 //!
 //! Voters give up their votes by themselves once most of them have other disks. If nodes are lost, `annulus ring recover` asks them to.
+//! While [most owners are empty](crate::cluster::empty), only that command begins a generation: their directories may have later decisions.
 
 use annulus_membership::Role;
 use annulus_metadata::Command;
@@ -11,11 +12,12 @@ use annulus_ring::NodeId;
 use bytes::Bytes;
 use rand::RngExt as _;
 
+use crate::cluster::empty::empty_majorities;
 use crate::control::Control;
 use crate::control::log::{command, decode_open};
 use crate::control::metadata::change_metadata;
 
-/// An operator has declared so many nodes lost that the others have no leader. The proposer repeats this until it is decided.
+/// An operator has given up so many nodes or directories that the others have no leader. The proposer repeats this until it is decided.
 pub(crate) fn on_recover(control: &mut Control<'_>, bytes: Bytes) {
     let is_needed = control.cluster.leader().is_none() && control.cluster.topology().is_some();
     let command = decode_open(control, bytes);
@@ -43,6 +45,9 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
     if members.first() != Some(&cluster.me()) || !members.iter().all(is_ready) || !is_next || cluster.gives_way() {
         return;
     }
+    if recovery.is_none() && !empty_majorities(cluster).is_empty() {
+        return;
+    }
     debug_assert!(!log.replica.is_leader(), "the old log must decide nothing more");
     let ids: Vec<(NodeId, u64)> = members
         .iter()
@@ -56,6 +61,7 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
     }
     let replica_of = |node| ids.iter().find(|(member, _)| *member == node).map_or(0, |(_, id)| *id);
     let command = recovery.unwrap_or_else(|| command(control, None, Vec::new()));
+    debug_assert!(!control.log.votes(), "the founder has given up its vote too");
     let generation = control.rng.random_range(2..1 << 48);
     change_metadata(control, command.by, |metadata| {
         metadata.begin_generation(generation, &command, replica_of)

@@ -9,6 +9,7 @@ use annulus_sorting::Gather as _;
 
 use super::plan::{describe_plan, plan_with_any_members};
 use crate::cluster::Cluster;
+use crate::cluster::empty::why_not_refilled;
 use crate::control::Control;
 
 /// `next` with the groups of a strong placement.
@@ -59,13 +60,17 @@ pub(super) fn plan_accepting_loss(
         plan_with_any_members(control, &rest)?
     };
     let closed = control.data.requests.groups.closed_in(cluster, control.store, &next);
-    if closed.is_empty() && is_alone {
-        let detail = "no keys of strong buckets are known to be closed; if some have no leader, start the nodes that are down, or name those that are \
+    let not_refilled = why_not_refilled(cluster);
+    if closed.is_empty() && not_refilled.is_none() && is_alone {
+        let detail = "no keys are known to have lost most of their copies; if some have no leader, start the nodes that are down, or name those that are \
                       lost for good, and try again after five seconds";
         return Err(Failure::RingConflict {
             detail: detail.to_owned(),
         });
     }
+    view.warnings.extend(not_refilled.map(|why| {
+        format!("{why}; they are refilled from the other owners, so acknowledged writes may be missing, and deleted keys may return")
+    }));
     if !closed.is_empty() {
         view.warnings.push(format!(
             "{} of the {} groups of strong buckets are closed; they go on with what their remaining copies have, so acknowledged writes \

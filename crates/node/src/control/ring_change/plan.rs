@@ -37,16 +37,38 @@ struct NextMembers {
 
 /// Plans a change. Returns its first topology, and a description of what would move.
 pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Result<(Topology, api::RingPlan), Failure> {
-    let (next, view) = plan_with_any_members(control, spec)?;
+    let (next, mut view) = plan_with_any_members(control, spec)?;
+    debug_assert!(next.epoch() > view.epoch, "`if_epoch` names the ring before the change");
     let mut absent = next.members();
     absent.retain(|member| !control.cluster.is_reachable(*member));
-    if spec.recover && !absent.is_empty() && !control.cluster.may_decide() {
+    if (spec.recover || spec.accept_loss) && !absent.is_empty() && !control.cluster.may_decide() {
         return Err(busy(&format!(
             "all nodes that remain must take part in a recovery, because they may know later decisions; start {}, or name them as lost too",
             control.cluster.names_of(&absent)
         )));
     }
+    if !spec.accept_loss {
+        view.warnings.extend(closing_buckets(control, &next));
+    }
     Ok((next, view))
+}
+
+/// Names the strong buckets in which lost nodes leave some group without a majority.
+fn closing_buckets(control: &Control<'_>, next: &Topology) -> Option<String> {
+    let closes = |group| {
+        let owners = control.cluster.ring.owners_of_group(group);
+        let lost = owners.iter().filter(|owner| next.is_lost(**owner)).count();
+        lost > 0 && 2 * lost >= owners.len()
+    };
+    let buckets = control.catalog.placements(control.cluster);
+    let closing = buckets.filter(|(_, placement)| placement.is_strong() && next.groups_of(*placement).any(closes));
+    let names: Vec<String> = closing.map(|(bucket, _)| format!("bucket {bucket}")).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "strong keys lose their majority, and answer 503 until `annulus ring recover --accept-loss`: {}",
+            all_of(&names)
+        )
+    })
 }
 
 pub(super) fn plan_with_any_members(
@@ -106,6 +128,7 @@ fn plan_from(
     spec: &api::RingChange,
 ) -> Result<(Topology, api::RingPlan), Failure> {
     let cluster = &*control.cluster;
+    debug_assert!(topology.change().is_none(), "one change runs at a time");
     let ring = topology.ring();
     if !spec.regions.is_empty() || !spec.n.is_empty() {
         return plan_buckets(control, topology, spec);
@@ -206,6 +229,7 @@ fn next_members(
             "the remaining nodes decide alone; if the lost ones still run, there will be two clusters with different data".to_owned(),
         );
     }
+
     let members: Vec<Member> = next.members.values().cloned().collect();
     let parameter = if spec.set.is_empty() { "add" } else { "set" };
     check_machines(&members).map_err(|split| invalid(parameter, split.to_string()))?;
@@ -291,6 +315,7 @@ fn declare_lost(
         topology.declare_lost(&lost)
     };
     let next = next.ok_or_else(|| busy("the change has just ended; make a new plan"))?;
+    debug_assert!(next.epoch() > topology.epoch(), "a loss is a decision of its own");
     let remaining = next
         .members()
         .into_iter()
@@ -508,6 +533,10 @@ pub(super) fn describe_moves(
     (ring, next): (&Ring, &Ring),
     known_bytes: &BTreeMap<Placement, u64>,
 ) -> api::RingPlan {
+    debug_assert!(
+        next.partitions().count() >= ring.partitions().count(),
+        "partitions are never joined"
+    );
     let parts = (next.partitions().count() / ring.partitions().count()) as usize;
     // Buckets with fewer copies use the first owners of the usual placement.
     let defined = ring.placements().filter(|placement| placement.is_definable());

@@ -34,6 +34,7 @@ use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
+use crate::cluster::empty::empty_majority;
 use crate::cluster::regions::{counted_owners, majority, near_owners};
 use crate::data::store::region_lag::RegionLags;
 use crate::data::store::{Store, records};
@@ -179,7 +180,7 @@ impl Confirmation {
     /// became unconfirmed. After the last owner, the partition is confirmed and its recovery ends.
     ///
     /// While the peer does not know this node's epoch, it may still acknowledge writes that this node will not get. So it does not
-    /// count yet. This function is called again in the next round.
+    /// count yet. Neither does one of an [`empty_majority`]. This function is called again in the next round.
     fn record_caught_up(
         &mut self,
         cluster: &Cluster,
@@ -194,7 +195,7 @@ impl Confirmation {
         }
         debug_assert_ne!(peer, cluster.me(), "a node catches up only with others");
         let others = cluster.ring.other_owners(partition);
-        if !others.contains(&peer) {
+        if !others.contains(&peer) || empty_majority(cluster, partition).contains(&peer) {
             return;
         }
         let is_intact_neighbour =

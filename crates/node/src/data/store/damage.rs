@@ -19,6 +19,8 @@ use crate::outbox::Outbox;
 /// What this node has lost since it started.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
+    /// Whether it has joined with an empty directory, and has yet to be refilled. This outlasts a restart. See [`crate::cluster::empty`].
+    is_empty: bool,
     /// Whether all partitions have had to recover since this node started.
     has_begun_for_all: bool,
     /// Partitions that have lost a record since this node started, each with this node's last counter at that time.
@@ -26,6 +28,17 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
+    pub(super) fn new(is_empty: bool) -> Recovery {
+        Recovery {
+            is_empty,
+            ..Recovery::default()
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_empty
+    }
+
     /// Some writes of this incarnation, up to this counter, may be missing here. 0 if there was no damage.
     pub(crate) fn damaged_until(&self, partition: PartitionId) -> u64 {
         self.damaged.get(&partition).copied().unwrap_or(0)
@@ -98,6 +111,23 @@ impl Store {
         records::put_history_from(&mut self.replica, cluster.incarnation());
         outbox.counters.recoveries += 1;
         self.end_lone_recoveries(cluster);
+    }
+
+    pub(crate) fn set_empty(&mut self, is_empty: bool) {
+        debug_assert!(
+            !is_empty || self.replica.is_any_recovering(),
+            "an empty directory serves nothing"
+        );
+        if std::mem::replace(&mut self.recovery.is_empty, is_empty) != is_empty {
+            records::put_empty(&mut self.replica, is_empty);
+        }
+    }
+
+    /// A directory stops counting as empty once it has all partitions that the ring gives it. Those of a new node are none.
+    pub(crate) fn note_refilled(&mut self, cluster: &Cluster) {
+        if self.recovery.is_empty && cluster.topology().is_some() && self.recovering(cluster).is_empty() {
+            self.set_empty(false);
+        }
     }
 
     /// Ends the recovery of partitions that have no other owner: there is nobody to catch up with.

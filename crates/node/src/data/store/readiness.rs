@@ -8,6 +8,7 @@ use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::Stores;
+use crate::cluster::empty::{MOUNT_OR_ACCEPT, why_not_refilled};
 use crate::data::store::Store;
 
 /// A node that reaches no other member for so many heartbeats has probably lost its network.
@@ -118,6 +119,10 @@ fn check_recovered(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
     let recovering = store.recovering(cluster);
     if recovering.is_empty() {
         return Ok(());
+    }
+    if let Some(why) = why_not_refilled(cluster).filter(|_| store.recovery.is_empty()) {
+        let reason = format!("{why}; {MOUNT_OR_ACCEPT}");
+        return Err(Failure::NotReady { reason });
     }
     let owners: BTreeSet<NodeId> = recovering
         .iter()

@@ -17,6 +17,7 @@ const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
 const GAP_SINCE: &str = "gap-since";
 const WHOLE: &str = "whole";
+const EMPTY: &str = "empty";
 
 /// These records, as loaded when the node starts.
 #[derive(Debug)]
@@ -28,6 +29,7 @@ pub(super) struct Remembered {
     pub(super) gap_since_ms: Option<u64>,
     /// See [`put_whole`].
     pub(super) is_whole: bool,
+    pub(super) is_empty: bool,
 }
 
 impl Remembered {
@@ -44,6 +46,7 @@ impl Remembered {
                 None => None,
             },
             is_whole: records.is_set(WHOLE)?,
+            is_empty: records.is_set(EMPTY)?,
         })
     }
 }
@@ -51,6 +54,10 @@ impl Remembered {
 /// Whether each partition of an eventual bucket counts in reads. See [`super::confirmation`].
 pub(super) fn put_whole(replica: &mut Replica, is_whole: bool) {
     replica.put_meta(WHOLE, &[u8::from(is_whole)]);
+}
+
+pub(super) fn put_empty(replica: &mut Replica, is_empty: bool) {
+    replica.put_meta(EMPTY, &[u8::from(is_empty)]);
 }
 
 pub(super) fn put_history_from(replica: &mut Replica, incarnation: u64) {

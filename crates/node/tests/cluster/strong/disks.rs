@@ -11,18 +11,9 @@ use bytes::Bytes;
 
 use super::*;
 use crate::closing::clocks;
+use crate::empty_owners::accept_loss;
 use crate::recovery::{copy, put_back, start_alone};
 use crate::ring_changes::{add, await_state, begin, change, names, remove};
-
-fn accept_loss(world: &mut World) -> Result<api::RingPlan, Failure> {
-    begin(
-        world,
-        &api::RingChange {
-            accept_loss: true,
-            ..api::RingChange::default()
-        },
-    )
-}
 
 #[test]
 fn all_disks_can_be_emptied_one_after_the_other() {
@@ -119,9 +110,10 @@ fn keys_stay_closed_until_the_loss_is_accepted() {
     world.advance(15 * SECOND);
     assert_eq!(outcome(world.read(leader, &key("a"))), Outcome::None);
     assert_eq!(world.groups(leader).closed, u64::from(GROUPS));
-    assert_eq!(accept_loss(&mut world).unwrap().warnings.len(), 1);
-    let (_, event) = world.node(leader).metadata().events().next().unwrap();
-    assert_eq!(event.kind, "loss-accepted");
+    // One warning is about the groups, and one about the eventual buckets.
+    assert_eq!(accept_loss(&mut world).unwrap().warnings.len(), 2);
+    let events = world.node(leader).metadata().events();
+    assert_eq!(events.filter(|(_, event)| event.kind == "loss-accepted").count(), 2);
     world.advance(10 * SECOND);
     world.assert_all(leader, "1");
     assert_eq!(world.read(leader, &key("a")), Ok(Some("2".into())));
