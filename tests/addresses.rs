@@ -153,6 +153,7 @@ fn a_node_that_was_replaced_while_it_was_frozen_stops() {
         cluster.set_flag(new, "--data-dir", directory.to_str().unwrap());
         cluster.launch(new);
     }
+    cluster.accept_loss(0);
     new.iter().for_each(|&node| cluster.await_ready(node));
     old.iter().for_each(|&node| cluster.signal(node, "CONT"));
     for node in old {

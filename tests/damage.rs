@@ -199,6 +199,11 @@ fn nodes_that_all_set_their_engines_aside_form_no_new_cluster() {
     fs::rename(&kept, log.parent().unwrap()).unwrap();
     fs::write(&log, whole).unwrap();
     cluster.launch(0);
+    eventually("both others to join", || {
+        let is_waiting = |ready: Response| ready.text().contains("--accept-loss");
+        (1..3).all(|node| is_waiting(cluster.get(node, "/ready")))
+    });
+    cluster.accept_loss(0);
     for node in 0..3 {
         cluster.await_ready(node);
         assert_eq!(cluster.get(node, "/v1/kv/b/k?r=1").text(), "v");

@@ -85,7 +85,7 @@ fn most_nodes_are_down() {
     });
     let recover = advice(&cluster, "node-down").remove(0);
     let plan = succeeds(&cluster, &format!("{recover} --yes"));
-    assert!(plan.contains("--accept-loss`: bucket locks"), "{plan}");
+    assert!(plan.contains("keys of bucket locks lose their majority"), "{plan}");
     follow(&cluster, "groups-closed", &advice(&cluster, "groups-closed")[0], &[]);
     eventually("the recovery", || trouble(&cluster, "node-down").is_none());
     succeeds(&cluster, "put locks k w");

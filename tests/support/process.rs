@@ -322,6 +322,12 @@ impl Cluster {
         child.status()?.code()
     }
 
+    /// Waits until a node knows that most owners of some keys are empty, and lets them be refilled.
+    pub(crate) fn accept_loss(&self, index: usize) {
+        let command = ["ring", "recover", "--accept-loss", "--yes", "--url", self.http(index)];
+        eventually("the loss to be accepted", || run(&command).status.success());
+    }
+
     pub(crate) fn restart(&mut self, index: usize) {
         self.launch(index);
         self.await_ready(index);

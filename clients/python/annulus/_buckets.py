@@ -151,7 +151,7 @@ class BaseClient:
 
     @method
     def accept_loss(self, *, recover: bool = False) -> Plan[str]:
-        """Opens the keys of strong buckets that have lost most of their copies. Acknowledged writes may be lost.
+        """Opens the keys that have lost most of their copies. Acknowledged writes may be lost.
 
         With `recover`, the remaining nodes also decide alone about the ring. Only for administrators. Returns the ID of
         the change of the ring.

@@ -236,7 +236,7 @@ export class Client extends Buckets {
   }
 
   /**
-   * Opens the keys of strong buckets that have lost most of their copies. Acknowledged writes may be lost. With `recover`,
+   * Opens the keys that have lost most of their copies. Acknowledged writes may be lost. With `recover`,
    * the remaining nodes also decide alone about the ring. Only for administrators.
    *
    * Returns the ID of the change of the ring.

@@ -191,7 +191,7 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
     async fn try_round(&mut self, round: &mut Round) -> Result<(), Stop> {
         debug_assert!(
             self.watch.is_none() || self.writer.is_none(),
-            "after another process, the newest file must be read"
+            "a process that stands by has no writer"
         );
         if self.stands_by().await? {
             round.pause = self.schedule.interval.min(TAKEOVER / 4);
@@ -421,7 +421,6 @@ impl<S: Source, P: Place, M: Machine> Shipper<S, P, M> {
     async fn take_snapshots(&self, writer: &mut Writer, next_round: Duration, round: &mut Round) -> Result<(), Stop> {
         let now = self.machine.elapsed();
         let end = now + next_round.saturating_sub(now) / 2;
-        debug_assert!(round.point.is_some(), "points come before snapshots");
         let due = writer
             .header
             .buckets

@@ -276,7 +276,7 @@ impl Options {
         if self.target.json {
             return output::json(begun);
         }
-        output::line("\nthe loss is accepted, and the keys serve again within seconds")
+        output::line("\nthe loss is accepted; the keys serve again within seconds, or once empty nodes are refilled")
     }
 }
 

@@ -45,8 +45,20 @@ pub struct Advertised {
     pub replica: u64,
     /// What that replica does.
     pub role: Role,
-    /// Whether it has begun on an empty directory, and has yet to be refilled.
-    pub is_empty: bool,
+    /// Whether its data directory has yet to be refilled.
+    pub directory: Directory,
+}
+
+/// What a node knows of its data directory. The worst comes last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Directory {
+    /// It was never replaced, or has been refilled since.
+    #[default]
+    Filled,
+    /// A peer has seen a later state of it.
+    Outdated,
+    /// The node has joined its cluster without any data.
+    Empty,
 }
 
 /// A state of the cluster's metadata. The default is that of a node without any.
@@ -119,6 +131,7 @@ const IS_WELCOME: u8 = 1 << 3;
 const IS_QUIET: u8 = 1 << 4;
 const IS_ALARM: u8 = 1 << 5;
 const IS_EMPTY: u8 = 1 << 6;
+const IS_OUTDATED: u8 = 1 << 7;
 const HAS_PROPOSAL: u8 = 1;
 const HAS_VOTE: u8 = 1 << 1;
 const INVITES: u8 = 1 << 2;
@@ -132,7 +145,12 @@ impl Gossip {
             Some(Formation::Welcome { .. }) => IS_WELCOME,
         };
         let pace = flag(self.pace == Pace::Quiet, IS_QUIET) | flag(self.pace == Pace::Alarm, IS_ALARM);
-        let state = flag(self.hears_you, HEARS_YOU) | flag(self.advertised.is_empty, IS_EMPTY);
+        let directory = match self.advertised.directory {
+            Directory::Filled => 0,
+            Directory::Outdated => IS_OUTDATED,
+            Directory::Empty => IS_EMPTY,
+        };
+        let state = flag(self.hears_you, HEARS_YOU) | directory;
         put_u8(
             out,
             state | flag(self.members.is_some(), HAS_MEMBERS) | formation | pace,
@@ -175,7 +193,7 @@ impl Gossip {
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let flags = reader.u8("gossip")?;
         let formation = flags & (IS_CANDIDATE | IS_WELCOME);
-        let pace = match flags & !(IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU | IS_EMPTY) {
+        let pace = match flags & !(IS_WELCOME | IS_CANDIDATE | HAS_MEMBERS | HEARS_YOU | IS_EMPTY | IS_OUTDATED) {
             0 => Pace::Regular,
             IS_QUIET => Pace::Quiet,
             IS_ALARM => Pace::Alarm,
@@ -204,7 +222,12 @@ impl Gossip {
                     number => Role::Leader(number - 1),
                 },
                 replica: fingerprint(reader)?,
-                is_empty: flags & IS_EMPTY != 0,
+                directory: match flags & (IS_EMPTY | IS_OUTDATED) {
+                    0 => Directory::Filled,
+                    IS_OUTDATED => Directory::Outdated,
+                    IS_EMPTY => Directory::Empty,
+                    _ => return Err(reader.malformed("gossip")),
+                },
             },
             members_fingerprint: fingerprint(reader)?,
             members: if flags & HAS_MEMBERS == 0 {

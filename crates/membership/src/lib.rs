@@ -28,7 +28,7 @@ mod vote;
 
 pub use action::Action;
 pub use detector::{Detector, Liveness, Timing};
-pub use gossip::{Advertised, Candidate, Edition, Formation, Gossip, Role, ShownVote};
+pub use gossip::{Advertised, Candidate, Directory, Edition, Formation, Gossip, Role, ShownVote};
 pub use hello::{Addressee, Contact, Hello, HelloError, WallClock, Witnessed};
 pub use membership::{Known, MemberState, Membership, Settings};
 pub use pace::Pace;

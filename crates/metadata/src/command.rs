@@ -41,8 +41,8 @@ pub enum Update {
     Account(Box<AccountRecord>),
     /// A link is added, changed or removed.
     Link(Box<LinkRecord>),
-    /// An operator gives up the directories that these nodes had before their empty ones.
-    Refill(Vec<String>),
+    /// An operator gives up the earlier directories of these nodes.
+    Refill(Vec<NodeId>),
 }
 
 /// What a decision is about. Commands without a common subject do not disturb each other.

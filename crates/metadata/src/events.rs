@@ -50,11 +50,13 @@ pub(crate) fn of(before: &Metadata, updates: &[Update]) -> Vec<Event> {
             }
             Update::Link(record) => events.push(of_link(before, record)),
             Update::Refill(nodes) => {
+                let members = nodes.iter().filter_map(|node| before.ring()?.member(*node));
+                let names: Vec<String> = members.map(|member| member.name.to_string()).collect();
                 let what = format!(
-                    "A loss was accepted. Writes that only the earlier directories of {} had are missing.",
-                    some_of(nodes)
+                    "A loss was accepted. Writes and decisions that only the earlier directories of {} had are missing.",
+                    some_of(&names)
                 );
-                events.push(event("loss-accepted", nodes.clone(), what));
+                events.push(event("loss-accepted", names, what));
             }
             Update::Seal(_) | Update::Unseal(_) => {}
         }

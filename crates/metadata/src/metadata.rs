@@ -41,8 +41,8 @@ pub(crate) struct Ledger {
     pub(crate) seals: Vec<Seal>,
     /// The last decision of this generation that has sealed a strong bucket, or 0.
     strong_sealed: u64,
-    /// How often an [`Update::Refill`] was decided.
-    refills: u64,
+    /// The nodes of all [`Update::Refill`]s.
+    refilled: Vec<NodeId>,
     /// The last decisions, the latest last.
     decisions: Vec<Decision>,
     /// What they have changed, each with its [time](Command::time_ms), the latest last.
@@ -182,7 +182,7 @@ impl Metadata {
                 }
                 Update::Seal(bucket) => self.add_seal(bucket, edition.index, command),
                 Update::Unseal(bucket) => self.unseal(bucket),
-                Update::Refill(_) => self.ledger.refills += 1,
+                Update::Refill(nodes) => self.ledger.refilled.extend(nodes),
                 Update::Account(record) => accounts.push((**record).clone()),
                 Update::Link(record) => {
                     changed.extend(self.links.merge([(**record).clone()]).then_some(Part::Links));
@@ -320,9 +320,9 @@ impl Metadata {
         edition.generation == self.edition().generation && edition.index >= self.ledger.strong_sealed
     }
 
-    /// How often an [`Update::Refill`] was decided.
-    pub fn refills(&self) -> u64 {
-        self.ledger.refills
+    /// How often an operator has given up the earlier directory of a node.
+    pub fn accepted_losses(&self, node: NodeId) -> usize {
+        self.ledger.refilled.iter().filter(|other| **other == node).count()
     }
 
     /// What the last decisions have changed, each with its time, the latest first.
@@ -350,7 +350,7 @@ wire_struct!(Ledger {
     founders,
     seals,
     strong_sealed,
-    refills,
+    refilled,
     decisions,
     events
 });

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use annulus_causality::{DecodeError, Instant, Reader, Timestamp};
 use annulus_membership::{
-    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Pace, Secret,
-    ShownVote, Vote, WallClock, Witnessed,
+    Addressee, Advertised, Candidate, ClusterId, Digest, Directory, Formation, Gossip, Hello, MemberRecord, Pace,
+    Secret, ShownVote, Vote, WallClock, Witnessed,
 };
 use annulus_ring::{Capacity, MachineName, Member, NodeName, Partitions};
 use proptest::collection::vec;
@@ -142,7 +142,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                         mark: ring as u16,
                     },
                     unfinished: epoch,
-                    is_empty: ring % 2 == 1,
+                    directory: [Directory::Filled, Directory::Outdated, Directory::Empty][ring as usize % 3],
                     replica: buckets,
                     role: annulus_membership::Role::Leader(epoch / 2 + 1),
                 },

@@ -62,6 +62,10 @@ struct BucketsWork {
 impl BucketsWork {
     /// Adds a part. Returns the last bucket in it if more follow.
     fn add(&mut self, from: NodeId, part: BucketsPart) -> Option<Bucket> {
+        debug_assert!(
+            self.waiting.contains(&from),
+            "a node that was given up must not count as complete"
+        );
         let last = part.buckets.last().filter(|_| part.has_more).cloned();
         self.found.extend(part.buckets);
         if last.is_none() {
@@ -249,7 +253,16 @@ fn undeclared_buckets(control: &Control<'_>, after: Option<&Bucket>) -> BucketsP
         .list_buckets(cluster.ring.usual_placement(), after, PAGE, &wanted, wall);
     // If the index is damaged, a listing of keys finds that out and starts the recovery.
     let is_readable = listed.is_ok();
+
     let (buckets, has_more) = listed.unwrap_or_default();
+    debug_assert!(
+        !has_more || !buckets.is_empty(),
+        "an empty page would pass for the last one"
+    );
+    debug_assert!(
+        buckets.last().is_none_or(|last| Some(last) != after),
+        "each page moves on"
+    );
     BucketsPart {
         buckets,
         has_more,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use annulus_causality::Instant;
 use annulus_consensus::election::Election;
 use annulus_consensus::log::{Committed, Entry, Envelope, Member, OldCopy, Replica, State};
-use annulus_membership::{Advertised, Edition, Role};
+use annulus_membership::{Advertised, Directory, Edition, Role};
 use annulus_metadata::{Command, Fate, Metadata, Update};
 use annulus_protocol::{Message, Wire};
 use annulus_ring::NodeId;
@@ -50,8 +50,8 @@ pub(crate) struct Log {
     syncing: VecDeque<Syncing>,
     /// The peers that wait to hear what is durable.
     waiting: BTreeSet<NodeId>,
-    /// The generation, ID, role and emptiness that all peers were told last.
-    told: (u64, u64, Role, bool),
+    /// The generation, ID, role and directory that all peers were told last.
+    told: (u64, u64, Role, Directory),
     /// The edition of a second ago. A peer that lacks only later decisions may be about to get them.
     pub(super) settled: Edition,
     election: Option<Election>,
@@ -125,7 +125,7 @@ impl Log {
             unfinished: 0,
             replica: self.replica.id(),
             role: if self.votes() { Role::Voter } else { Role::Learner },
-            is_empty: false,
+            directory: Directory::Filled,
         }
     }
 
@@ -150,7 +150,7 @@ impl Log {
         };
         Advertised {
             unfinished: store.unfinished(cluster),
-            is_empty: store.recovery.is_empty(),
+            directory: store.recovery.directory(),
             role,
             ..self.durable
         }
@@ -310,7 +310,7 @@ impl ControlPlane {
         }
         let said = cluster.advertised(cluster.me()).unwrap_or_default();
         let mut peers = std::mem::take(&mut log.waiting);
-        let news = (said.edition.generation, said.replica, said.role, said.is_empty);
+        let news = (said.edition.generation, said.replica, said.role, said.directory);
         if std::mem::replace(&mut log.told, news) != news {
             peers = cluster.reachable_others();
         }

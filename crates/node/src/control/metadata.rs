@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use annulus_membership::{Edition, Founder};
+use annulus_membership::{Directory, Edition, Founder};
 use annulus_metadata::{Metadata, Part, Update};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::Message;
@@ -28,7 +28,8 @@ pub(super) fn change_metadata(
     proposer: Option<NodeId>,
     change: impl FnOnce(&mut Metadata) -> BTreeSet<Part>,
 ) -> bool {
-    let (before, refills) = (control.cluster.edition(), control.catalog.metadata().refills());
+    let (before, me) = (control.cluster.edition(), control.cluster.me());
+    let accepted_losses = control.catalog.metadata().accepted_losses(me);
     let mut changed = control.catalog.change(change);
     if changed.is_empty() {
         return false;
@@ -41,12 +42,12 @@ pub(super) fn change_metadata(
         let text = "The cluster has begun a new generation. Nodes that have gone on without it are ignored.";
         control.outbox.log(Severity::Info, text.into());
     }
-    if before != Edition::default() && metadata.refills() != refills {
+    if before != Edition::default() && metadata.accepted_losses(me) > accepted_losses {
         debug_assert!(
             changed.contains(&Part::Ring),
             "a loss is accepted with an epoch of its own"
         );
-        control.store.set_empty(false);
+        control.store.set_directory(Directory::Filled);
     }
     for part in &changed {
         control.store.put(part.name(), &metadata.part(*part));
@@ -310,7 +311,7 @@ pub(crate) fn log_ignored_options(cluster: &Cluster, outbox: &mut Outbox) {
 
 pub(crate) fn advertise(control: &mut Control<'_>) {
     control.store.watch_stragglers(control.cluster);
-    control.store.note_refilled(control.cluster);
+    control.store.end_refill_if_done(control.cluster);
     let advertised = control.log.advertised(control.cluster, control.store);
     control.cluster.membership_mut().advertise(advertised);
     control.cluster.note_silent_members();

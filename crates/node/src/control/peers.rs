@@ -2,7 +2,7 @@
 
 use annulus_causality::Instant;
 use annulus_coordinator::Failure;
-use annulus_membership::{Action, Gossip, Hello, Liveness, Pace, next_incarnation};
+use annulus_membership::{Action, Directory, Gossip, Hello, Liveness, Pace, next_incarnation};
 use annulus_mutants::{Mutant, planted};
 use annulus_protocol::{Heartbeat, Message};
 use annulus_ring::{NodeId, NodeName, Topology};
@@ -193,7 +193,7 @@ impl ControlPlane {
                 control.cluster.persist_members(control.store);
                 // The ring may already assign partitions to this node, and it has no data of them.
                 control.store.recover_all(control.cluster, control.outbox);
-                control.store.set_empty(true);
+                control.store.set_directory(Directory::Empty);
                 control.outbox.push(Effect::Formed {
                     cluster: id.to_string(),
                     copies: None,

@@ -33,8 +33,8 @@ pub(crate) struct Begin {
     spec: api::RingChange,
     /// What it has proposed last, and the ID of that change.
     proposed: Option<(api::RingPlan, Option<u64>)>,
-    /// Whether it gives up the directories of empty nodes. They may have been most of the voters.
-    refills: bool,
+    /// Empty nodes may have been most of the voters, so this is a recovery too.
+    gives_up_directories: bool,
 }
 
 impl Begin {
@@ -42,7 +42,7 @@ impl Begin {
         Begin {
             spec,
             proposed: None,
-            refills: false,
+            gives_up_directories: false,
         }
     }
 }
@@ -57,16 +57,15 @@ impl Wish for Begin {
         // Accepting a loss moves nothing, so it has no progress to ask for.
         self.proposed = Some((plan, next.change().map(|change| change.id)));
         let empty = empty_majorities(control.cluster);
-        self.refills = self.spec.accept_loss && !empty.is_empty();
-        let names = || empty.iter().map(|node| control.cluster.name_of(*node)).collect();
-        let refill = self.refills.then(|| Update::Refill(names()));
+        self.gives_up_directories = self.spec.accept_loss && !empty.is_empty();
+        let refill = self.gives_up_directories.then(|| Update::Refill(Vec::from_iter(empty)));
         Ok(Next::Propose(
             [update(control, next)].into_iter().chain(refill).collect(),
         ))
     }
 
     fn is_recovery(&self) -> bool {
-        self.refills || (self.spec.recover && !self.spec.lost.is_empty())
+        self.gives_up_directories || (self.spec.recover && !self.spec.lost.is_empty())
     }
 
     fn without_leader(&self, detail: String) -> Failure {

@@ -125,7 +125,7 @@ impl Store {
             mut witness,
             gap_since_ms,
             is_whole,
-            is_empty,
+            directory,
         } = Remembered::load(&replica)?;
         replica.log_mut().set_limit(cluster.settings().max_log_entries);
         if cluster.vouches.waits_after_restore() {
@@ -147,7 +147,7 @@ impl Store {
             engine_damaged: false,
             opened_in: cluster.epoch(),
             confirmation: Confirmation::default(),
-            recovery: Recovery::new(is_empty),
+            recovery: Recovery::new(directory),
             doubt: Doubt::default(),
             unchecked_copies: UncheckedCopies::default(),
             stragglers: Stragglers::Unknown,

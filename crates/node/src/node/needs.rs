@@ -199,7 +199,13 @@ impl Node {
         let idempotency = idempotency.filter(|_| placement.is_strong())?;
         let group = Group::at(placement, written.position);
         let key = answer_key(group, &written.bucket, &written.key, *idempotency);
-        self.cluster.address(&Bucket::internal(), &key, placement).ok()
+        let answer = self.cluster.address(&Bucket::internal(), &key, placement).ok()?;
+        debug_assert_eq!(
+            Group::at(placement, answer.position),
+            group,
+            "an answer is stored with its write"
+        );
+        Some(answer)
     }
 
     fn need_of_transaction<'a>(&self, lane: Lane, transaction: &Transaction) -> Need<'a> {

@@ -117,3 +117,80 @@ fn disks_that_are_replaced_one_after_the_other_need_no_operator() {
     }
     assert!(accept_loss(&mut world).is_err());
 }
+
+#[test]
+fn a_directory_that_is_left_from_an_earlier_start_counts_like_an_empty_one() {
+    let mut world = World::formed(3);
+    let ([left, empty], stale) = (["n1", "n2"].map(id), id("n3"));
+    world.advance(2 * SECOND);
+    let leftover = copy(&world, left);
+    world.put(left, "other", "v", None, Options::default()).unwrap();
+    world.advance(5 * SECOND);
+    world.kill(stale);
+    world.advance(10 * SECOND);
+    world.put(left, "k", "new", None, Options::default()).unwrap();
+    world.kill(left);
+    put_back(&world, left, leftover);
+    start_empty(&mut world, &[empty]);
+    for node in world.nodes() {
+        assert_eq!(read(&mut world, node), None);
+    }
+    accept_loss(&mut world).unwrap();
+    world.advance(10 * SECOND);
+    world.put(stale, "k", "later", None, Options::default()).unwrap();
+}
+
+#[test]
+fn a_plan_that_loses_a_node_names_the_empty_one_that_waits_for_it() {
+    let (mut world, [empty, lost], stale) = with_stale_third();
+    [empty, lost].into_iter().for_each(|node| world.kill(node));
+    world.wipe(empty);
+    [empty, stale].into_iter().for_each(|node| world.start(node));
+    world.advance(30 * SECOND);
+    let plan = begin(&mut world, &crate::lost_nodes::recover(&["n2"])).unwrap();
+    assert!(plan.warnings.join("\n").contains("the refill of n1"), "{plan:?}");
+}
+
+#[test]
+fn empty_voters_wait_also_if_no_key_has_several_owners() {
+    let mut world = World::with(3, |settings| settings.replicas = 1);
+    world.advance(2 * SECOND);
+    start_empty(&mut world, &["n1", "n2"].map(id));
+    let refusal = world.ask(id("n3"), declaration("b2")).unwrap_err();
+    assert!(refusal.to_string().contains("--accept-loss"), "{refusal}");
+    accept_loss(&mut world).unwrap();
+    world.advance(10 * SECOND);
+    world.ask(id("n3"), declaration("b2")).unwrap();
+}
+
+#[test]
+fn a_new_owner_does_not_rely_on_an_empty_one_while_another_is_down() {
+    let mut world = World::formed(5);
+    let owners = crate::typed::nodes(&mut world);
+    let [down, empty, stale] = [owners[0], owners[1], owners[2]];
+    world.put(down, "k", "old", None, Options::default()).unwrap();
+    world.advance(2 * SECOND);
+    world.kill(stale);
+    // So no fallback keeps a hint.
+    owners[3..].iter().for_each(|node| world.kill(*node));
+    world.advance(10 * SECOND);
+    world.put(down, "k", "new", None, Options::default()).unwrap();
+    [down, empty].into_iter().for_each(|node| world.kill(node));
+    world.wipe(empty);
+    owners[1..].iter().for_each(|node| world.start(*node));
+    crate::ring_changes::join(&mut world, &["n6"]);
+    world.advance(30 * SECOND);
+    let name = ["n1", "n2", "n3", "n4", "n5"]
+        .into_iter()
+        .find(|name| id(name) == empty);
+    let replace = api::RingChange {
+        replace: [(name.unwrap().to_owned(), "n6".to_owned())].into(),
+        ..api::RingChange::default()
+    };
+    begin(&mut world, &replace).unwrap();
+    world.advance(60 * SECOND);
+    assert_eq!(read(&mut world, stale), None);
+    world.start(down);
+    world.advance(60 * SECOND);
+    assert_eq!(read(&mut world, stale).unwrap(), ["new"]);
+}

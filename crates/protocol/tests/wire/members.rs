@@ -1,8 +1,8 @@
 //! Random handshakes, and random messages about the cluster and its buckets.
 
 use annulus_membership::{
-    Addressee, Advertised, Candidate, ClusterId, Digest, Formation, Gossip, Hello, MemberRecord, Pace, Secret,
-    ShownVote, WallClock, Witnessed,
+    Addressee, Advertised, Candidate, ClusterId, Digest, Directory, Formation, Gossip, Hello, MemberRecord, Pace,
+    Secret, ShownVote, WallClock, Witnessed,
 };
 use annulus_membership::{Edition, Role};
 use annulus_protocol::{Message, RegionLag, RegionReport};
@@ -113,7 +113,7 @@ fn gossip() -> impl Strategy<Value = Gossip> {
                 },
                 epoch,
                 unfinished,
-                is_empty: generation % 2 == 1,
+                directory: [Directory::Filled, Directory::Outdated, Directory::Empty][generation as usize % 3],
                 replica,
                 role: [Role::Learner, Role::Voter, Role::Leader(epoch / 2 + 1)][replica as usize % 3],
             }

@@ -136,7 +136,7 @@ fn gossip() -> Gossip {
             unfinished: 12,
             replica: 0x3344,
             role: Role::Leader(3),
-            is_empty: false,
+            directory: Default::default(),
         },
         members_fingerprint: 0x5566,
         members: Some(vec![member_record()]),

@@ -31,7 +31,7 @@ impl Recovering {
         let stored = disk.read(Space::Meta, RECOVERING);
         let (all, exceptions) = match stored.and_then(|payload| payload.map(decode).transpose()) {
             // Any partition may be recovering.
-            Err(error) if error.is_damage() && error.usable() => (true, BTreeSet::new()),
+            Err(EngineError::Damaged { .. }) => (true, BTreeSet::new()),
             stored => stored?.unwrap_or_default(),
         };
         Ok(Recovering {

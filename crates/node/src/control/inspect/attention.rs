@@ -35,8 +35,8 @@ pub(super) struct Facts {
     pub(super) unreached: Vec<String>,
     /// Whether too few of the others are left to change the ring.
     pub(super) lacks_voters: bool,
-    /// The nodes that are not refilled, because they are most owners of some keys.
-    pub(super) empty: Vec<String>,
+    /// See [`crate::cluster::empty`].
+    pub(super) not_refilled: Option<String>,
     /// How many copies a key is meant to have.
     pub(super) replicas: u8,
     /// How many more nodes that needs.
@@ -308,16 +308,12 @@ fn between_nodes(overview: &api::Overview, items: &mut Items) {
 }
 
 fn requests(overview: &api::Overview, facts: &Facts, items: &mut Items) {
-    if !facts.empty.is_empty() {
-        let what = format!(
-            "{} have started on empty directories, so some keys have lost most of their copies. Requests for them fail.",
-            and(&facts.empty)
-        );
+    if let Some(why) = &facts.not_refilled {
         items.add(
             Critical,
             "owners-empty",
-            &facts.empty,
-            what,
+            &[],
+            sentence(why),
             capitalised(&sentence(MOUNT_OR_ACCEPT)),
         );
     }

@@ -14,7 +14,7 @@ use annulus_ring::NodeId;
 use annulus_sorting::{Gather as _, Order as _};
 
 use crate::cluster::Cluster;
-use crate::cluster::empty::empty_majorities;
+use crate::cluster::empty::why_not_refilled;
 use crate::cluster::machines::risks_of_machines;
 use crate::control::Control;
 use crate::control::consumer::consumer_views;
@@ -211,10 +211,7 @@ fn overview(
         machines: (cluster.topology())
             .map_or_else(Vec::new, |topology| risks_of_machines(cluster, topology.final_ring())),
         lacks_voters: !cluster.may_decide(),
-        empty: empty_majorities(cluster)
-            .into_iter()
-            .map(|node| cluster.name_of(node))
-            .collect(),
+        not_refilled: why_not_refilled(cluster),
         replicas: cluster.ring.replicas(),
         nodes_lacking: cluster.topology().map_or(0, |topology| {
             let first = topology.ring().partitions().id(cluster.ring.usual_placement(), 0);

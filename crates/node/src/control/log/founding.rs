@@ -4,7 +4,7 @@
 //! that the new one lacks, unless nodes that were declared lost go on by themselves. Only the first of the members begins it, so there are not two.
 //!
 //! Voters give up their votes by themselves once most of them have other disks. If nodes are lost, `annulus ring recover` asks them to.
-//! While [most owners are empty](crate::cluster::empty), only that command begins a generation: their directories may have later decisions.
+//! While [most voters or owners are empty](crate::cluster::empty), only that command begins a generation: their directories may have later decisions.
 
 use annulus_membership::Role;
 use annulus_metadata::Command;
@@ -42,7 +42,8 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
             && said.is_some_and(|said| said.role == Role::Learner && said.edition == cluster.edition())
     };
     let is_next = ring.is_none_or(|ring| ring.epoch() > cluster.epoch());
-    if members.first() != Some(&cluster.me()) || !members.iter().all(is_ready) || !is_next || cluster.gives_way() {
+    let are_all_ready = !log.votes() && members.iter().all(is_ready);
+    if members.first() != Some(&cluster.me()) || !are_all_ready || !is_next || cluster.gives_way() {
         return;
     }
     if recovery.is_none() && !empty_majorities(cluster).is_empty() {
@@ -61,7 +62,6 @@ pub(super) fn begin_generation_if_due(control: &mut Control<'_>, recovery: Optio
     }
     let replica_of = |node| ids.iter().find(|(member, _)| *member == node).map_or(0, |(_, id)| *id);
     let command = recovery.unwrap_or_else(|| command(control, None, Vec::new()));
-    debug_assert!(!control.log.votes(), "the founder has given up its vote too");
     let generation = control.rng.random_range(2..1 << 48);
     change_metadata(control, command.by, |metadata| {
         metadata.begin_generation(generation, &command, replica_of)

@@ -69,7 +69,8 @@ pub(super) fn plan_accepting_loss(
         });
     }
     view.warnings.extend(not_refilled.map(|why| {
-        format!("{why}; they are refilled from the other owners, so acknowledged writes may be missing, and deleted keys may return")
+        format!("{why}; they are refilled from the other owners, so acknowledged writes may be missing, and deleted keys may return; \
+             the last changes of buckets, accounts and links may be undone, also the removal of an account")
     }));
     if !closed.is_empty() {
         view.warnings.push(format!(

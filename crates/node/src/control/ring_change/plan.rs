@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_api as api;
 use annulus_coordinator::Failure;
-use annulus_membership::Liveness;
+use annulus_membership::{Directory, Liveness};
 use annulus_ring::{
     Capacity, MAX_HALVINGS, MAX_NAME_BYTES, MAX_PARTITIONS, MachineName, Member, Moves, NodeId, NodeName, PartitionId,
     Partitions, Pin, Placement, PlanError, Ring, Topology, check_machines, plan_with_pin,
@@ -14,6 +14,7 @@ use annulus_sorting::Gather as _;
 
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::cluster::empty::directory_of;
 use crate::control::Control;
 use crate::control::ring_change::moving::plan_buckets;
 use crate::control::ring_change::placing::check_regions_left;
@@ -47,10 +48,28 @@ pub(crate) fn plan_change(control: &Control<'_>, spec: &api::RingChange) -> Resu
             control.cluster.names_of(&absent)
         )));
     }
+    view.warnings.extend(unfilled_beside_lost(control.cluster, &next));
     if !spec.accept_loss {
         view.warnings.extend(closing_buckets(control, &next));
     }
     Ok((next, view))
+}
+
+/// A refill waits for the owners that are down. If these are declared lost, it ends without them.
+fn unfilled_beside_lost(cluster: &Cluster, next: &Topology) -> Option<String> {
+    let members = cluster.ring.members();
+    let is_unfilled = |node: &&NodeId| !next.is_lost(**node) && directory_of(cluster, **node) != Directory::Filled;
+    let unfilled: Vec<&NodeId> = members.iter().filter(is_unfilled).collect();
+    let loses_any = members
+        .iter()
+        .any(|node| next.is_lost(*node) && !cluster.ring.is_lost(*node));
+    (loses_any && !unfilled.is_empty()).then(|| {
+        format!(
+            "the refill of {} has not ended, so this also gives up what only earlier directories and the lost nodes have; if such a directory \
+             still exists, for example on a volume that is not mounted, start its node on it first",
+            cluster.names_of(unfilled)
+        )
+    })
 }
 
 /// Names the strong buckets in which lost nodes leave some group without a majority.
@@ -65,7 +84,7 @@ fn closing_buckets(control: &Control<'_>, next: &Topology) -> Option<String> {
     let names: Vec<String> = closing.map(|(bucket, _)| format!("bucket {bucket}")).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "strong keys lose their majority, and answer 503 until `annulus ring recover --accept-loss`: {}",
+            "some keys of {} lose their majority, and answer 503 until you run `annulus ring recover --accept-loss`",
             all_of(&names)
         )
     })
@@ -128,7 +147,6 @@ fn plan_from(
     spec: &api::RingChange,
 ) -> Result<(Topology, api::RingPlan), Failure> {
     let cluster = &*control.cluster;
-    debug_assert!(topology.change().is_none(), "one change runs at a time");
     let ring = topology.ring();
     if !spec.regions.is_empty() || !spec.n.is_empty() {
         return plan_buckets(control, topology, spec);

@@ -119,10 +119,6 @@ pub(super) fn choose_sources(cluster: &Cluster, catalog: &Catalog, work: &mut Ch
         let ends = ends.gather();
         (places, ends)
     };
-    debug_assert!(
-        places.keys().all(can_serve),
-        "a node that has refused is not asked again"
-    );
     let from = |place: &LogPlace| match &position.snapshot {
         Some(next) => PullFrom::Keys(next.clone()),
         None => PullFrom::Log(*place),
@@ -163,10 +159,6 @@ fn cover_of(
         }
         able.for_each(|owner| covers.entry(*owner).or_default().push(index));
     }
-    debug_assert!(
-        covers.keys().all(|node| nodes.contains_key(node)),
-        "a source needs a known place"
-    );
     let first = first.filter(|node| covers.contains_key(node)).unwrap_or(cluster.me());
     Some(set_cover(cluster, needs, covers, first))
 }

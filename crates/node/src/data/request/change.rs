@@ -177,9 +177,14 @@ impl Requests {
         if let Some(dot) = object.dots().next().filter(|_| increments && !continues_totals) {
             self.last_totals.remember(&address, dot);
         }
+        debug_assert!(
+            !increments || !dots.is_empty(),
+            "an increment without a dot would not be replicated"
+        );
         let mut seen = object.context().clone();
         seen.union(&change.context.unwrap_or_default());
         let token = seal_operation(cluster, &address, &seen, &known, &object);
+        debug_assert!(dots.is_subset(&seen), "a write with the token replaces this operation");
         let mut delta = cx.store.delta(cluster, &address, dots, object);
         let (mut count, mut abridged) = (None, None);
         if sends_all {

@@ -12,7 +12,7 @@ use annulus_ring::{Address, Bucket, NodeId, PartitionId};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
 use crate::cluster::disk_space::{Stores, full_disks_of};
-use crate::cluster::empty::{MOUNT_OR_ACCEPT, empty_majority};
+use crate::cluster::empty::{MOUNT_OR_ACCEPT, has_empty_majority};
 use crate::cluster::members::NO_DEADLINE;
 use crate::cluster::regions::{counted_owners, serving};
 use crate::cluster::time::check_time;
@@ -244,8 +244,10 @@ impl Requests {
         // A new owner that still copies the partition is not asked for it yet. Until then, it can stand in for others like any node.
         if cluster.ring.owns(address.partition) && !serves {
             let partition = address.partition;
-            let reason = if !empty_majority(cluster, partition).is_empty() {
-                format!("most owners of partition {partition} have started on empty directories; {MOUNT_OR_ACCEPT}")
+            let reason = if has_empty_majority(cluster, partition) {
+                format!(
+                    "most owners of partition {partition} have started on empty or outdated directories; {MOUNT_OR_ACCEPT}"
+                )
             } else if cx.store.replica.is_recovering(partition) {
                 format!("partition {partition} is recovering on this node; its other owners serve it meanwhile")
             } else {

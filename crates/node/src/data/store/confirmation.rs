@@ -28,13 +28,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_coordinator::{Counted, Mode};
-use annulus_membership::Advertised;
+use annulus_membership::{Advertised, Directory};
 use annulus_mutants::{Mutant, planted};
 use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 
 use crate::cluster::Cluster;
-use crate::cluster::empty::empty_majority;
+use crate::cluster::empty::{directory_of, has_empty_majority};
 use crate::cluster::regions::{counted_owners, majority, near_owners};
 use crate::data::store::region_lag::RegionLags;
 use crate::data::store::{Store, records};
@@ -180,7 +180,7 @@ impl Confirmation {
     /// became unconfirmed. After the last owner, the partition is confirmed and its recovery ends.
     ///
     /// While the peer does not know this node's epoch, it may still acknowledge writes that this node will not get. So it does not
-    /// count yet. Neither does one of an [`empty_majority`]. This function is called again in the next round.
+    /// count yet. No peer counts while [most owners are empty](has_empty_majority). This function is called again in the next round.
     fn record_caught_up(
         &mut self,
         cluster: &Cluster,
@@ -195,7 +195,7 @@ impl Confirmation {
         }
         debug_assert_ne!(peer, cluster.me(), "a node catches up only with others");
         let others = cluster.ring.other_owners(partition);
-        if !others.contains(&peer) || empty_majority(cluster, partition).contains(&peer) {
+        if !others.contains(&peer) || has_empty_majority(cluster, partition) {
             return;
         }
         let is_intact_neighbour =
@@ -233,13 +233,15 @@ impl Confirmation {
     }
 
     /// Whether this node has caught up with all other owners of a partition, except for absent ones. See [`Cluster::note_absent`].
+    /// An owner that awaits its own refill is not enough: an absent one may have the only other copy of a write that it has lost.
     pub(super) fn has_caught_up_without_absent(&self, cluster: &Cluster, partition: PartitionId) -> bool {
         let Some(state) = self.unconfirmed.get(&partition) else {
             return true;
         };
         let others = cluster.ring.other_owners(partition).into_iter();
         let mut needed = others.filter(|owner| !cluster.silence.absent().contains(owner));
-        !cluster.silence.absent().is_empty() && needed.all(|owner| state.caught.contains(&owner))
+        !cluster.silence.absent().is_empty()
+            && needed.all(|owner| state.caught.contains(&owner) && directory_of(cluster, owner) == Directory::Filled)
     }
 
     /// Whether this node counts in a read that requires this many owners.

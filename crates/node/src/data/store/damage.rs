@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_membership::Directory;
 use annulus_ring::{Layout, NodeId, PartitionId};
 use annulus_sorting::Gather as _;
 use annulus_storage::{EngineError, stream};
@@ -19,8 +20,8 @@ use crate::outbox::Outbox;
 /// What this node has lost since it started.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    /// Whether it has joined with an empty directory, and has yet to be refilled. This outlasts a restart. See [`crate::cluster::empty`].
-    is_empty: bool,
+    /// This outlasts a restart. See [`crate::cluster::empty`].
+    directory: Directory,
     /// Whether all partitions have had to recover since this node started.
     has_begun_for_all: bool,
     /// Partitions that have lost a record since this node started, each with this node's last counter at that time.
@@ -28,15 +29,15 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(is_empty: bool) -> Recovery {
+    pub(super) fn new(directory: Directory) -> Recovery {
         Recovery {
-            is_empty,
+            directory,
             ..Recovery::default()
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.is_empty
+    pub(crate) fn directory(&self) -> Directory {
+        self.directory
     }
 
     /// Some writes of this incarnation, up to this counter, may be missing here. 0 if there was no damage.
@@ -103,6 +104,7 @@ impl Store {
     pub(crate) fn recover_all(&mut self, cluster: &Cluster, outbox: &mut Outbox) {
         self.confirmation.unconfirm_all(cluster);
         self.replica.recover_all();
+        self.set_directory(self.recovery.directory.max(Directory::Outdated));
         self.replica.hints_mut().mark_outdated();
         self.recovery.has_begun_for_all = true;
         self.losses_mut().note(Loss::Certain);
@@ -113,20 +115,16 @@ impl Store {
         self.end_lone_recoveries(cluster);
     }
 
-    pub(crate) fn set_empty(&mut self, is_empty: bool) {
-        debug_assert!(
-            !is_empty || self.replica.is_any_recovering(),
-            "an empty directory serves nothing"
-        );
-        if std::mem::replace(&mut self.recovery.is_empty, is_empty) != is_empty {
-            records::put_empty(&mut self.replica, is_empty);
+    pub(crate) fn set_directory(&mut self, directory: Directory) {
+        if std::mem::replace(&mut self.recovery.directory, directory) != directory {
+            records::put_directory(&mut self.replica, directory);
         }
     }
 
-    /// A directory stops counting as empty once it has all partitions that the ring gives it. Those of a new node are none.
-    pub(crate) fn note_refilled(&mut self, cluster: &Cluster) {
-        if self.recovery.is_empty && cluster.topology().is_some() && self.recovering(cluster).is_empty() {
-            self.set_empty(false);
+    /// A directory is refilled once it has its partitions, and a leader's decisions. A new node owns no partition.
+    pub(crate) fn end_refill_if_done(&mut self, cluster: &Cluster) {
+        if self.recovery.directory != Directory::Filled && cluster.is_current() && self.recovering(cluster).is_empty() {
+            self.set_directory(Directory::Filled);
         }
     }
 

@@ -96,8 +96,13 @@ impl Store {
     /// Whether a load balancer should send requests to this node.
     pub(crate) fn check_ready(&self, cluster: &Cluster) -> Result<(), Failure> {
         self.check_contact(cluster)?;
-        check_recovered(self, cluster)?;
-        check_coordinates(self, cluster)
+        let ready = check_recovered(self, cluster).and_then(|()| check_coordinates(self, cluster));
+        ready.map_err(|failure| match why_not_refilled(cluster) {
+            Some(why) => Failure::NotReady {
+                reason: format!("{why}; {MOUNT_OR_ACCEPT}"),
+            },
+            None => failure,
+        })
     }
 }
 
@@ -119,10 +124,6 @@ fn check_recovered(store: &Store, cluster: &Cluster) -> Result<(), Failure> {
     let recovering = store.recovering(cluster);
     if recovering.is_empty() {
         return Ok(());
-    }
-    if let Some(why) = why_not_refilled(cluster).filter(|_| store.recovery.is_empty()) {
-        let reason = format!("{why}; {MOUNT_OR_ACCEPT}");
-        return Err(Failure::NotReady { reason });
     }
     let owners: BTreeSet<NodeId> = recovering
         .iter()

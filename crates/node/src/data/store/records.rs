@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus_causality::{Reader, put_varint};
 use annulus_coordinator::Losses;
-use annulus_membership::Witnessed;
+use annulus_membership::{Directory, Witnessed};
 use annulus_ring::NodeId;
 
 use crate::data::store::losses::{KnownLosses, Loss};
@@ -17,7 +17,7 @@ const LAST_BATCHES: &str = "lives";
 const HISTORY_FROM: &str = "history-from";
 const GAP_SINCE: &str = "gap-since";
 const WHOLE: &str = "whole";
-const EMPTY: &str = "empty";
+const DIRECTORY: &str = "directory";
 
 /// These records, as loaded when the node starts.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct Remembered {
     pub(super) gap_since_ms: Option<u64>,
     /// See [`put_whole`].
     pub(super) is_whole: bool,
-    pub(super) is_empty: bool,
+    pub(super) directory: Directory,
 }
 
 impl Remembered {
@@ -46,7 +46,11 @@ impl Remembered {
                 None => None,
             },
             is_whole: records.is_set(WHOLE)?,
-            is_empty: records.is_set(EMPTY)?,
+            directory: match records.array(DIRECTORY)? {
+                None | Some([0]) => Directory::Filled,
+                Some([1]) => Directory::Outdated,
+                Some(_) => Directory::Empty,
+            },
         })
     }
 }
@@ -56,8 +60,8 @@ pub(super) fn put_whole(replica: &mut Replica, is_whole: bool) {
     replica.put_meta(WHOLE, &[u8::from(is_whole)]);
 }
 
-pub(super) fn put_empty(replica: &mut Replica, is_empty: bool) {
-    replica.put_meta(EMPTY, &[u8::from(is_empty)]);
+pub(super) fn put_directory(replica: &mut Replica, directory: Directory) {
+    replica.put_meta(DIRECTORY, &[directory as u8]);
 }
 
 pub(super) fn put_history_from(replica: &mut Replica, incarnation: u64) {

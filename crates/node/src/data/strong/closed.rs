@@ -18,6 +18,7 @@ use self::remains::can_elect;
 use super::{Groups, Held};
 use crate::catalog::Catalog;
 use crate::cluster::Cluster;
+use crate::cluster::empty::{MOUNT_OR_ACCEPT, why_not_refilled};
 use crate::cluster::groups::reaches_most_owners;
 use crate::data::store::Store;
 
@@ -179,6 +180,8 @@ impl Groups {
                 "a strong bucket needs a majority of the {count} copies of a key, and {} cannot be reached",
                 cluster.names_of(away)
             )
+        } else if let Some(why) = why_not_refilled(cluster).filter(|_| self.known_closed.contains(&group)) {
+            format!("{why}; {MOUNT_OR_ACCEPT}")
         } else if self.is_orphaned(cluster, group) {
             "this node reaches no leader for the key; if most of its copies were lost or restored, it stays closed until `annulus ring recover \
              --accept-loss`; `annulus status` shows that; if directories were only moved, copy the unused originals again, and start with --moved"

@@ -140,7 +140,6 @@ impl Groups {
         }
         self.end_leading(group);
         if let Some((term, held)) = term.zip(self.held.get_mut(&group)) {
-            debug_assert!(held.lead.is_none(), "the last term's requests have ended");
             (held.lead, held.election) = (Some(Box::new(Lead::new(term))), None);
             cx.outbox.counters.elections_won += 1;
             self.claims.note_own_change();
@@ -291,7 +290,6 @@ impl Held {
         let ranks: Vec<usize> = voters.map(|voter| rank(cluster, group, NodeId(voter.node))).collect();
         let own = rank(cluster, group, cluster.me());
         let after_the_fit = if is_fit { 0 } else { ranks.len() };
-        debug_assert!(self.replica.config().votes(self.replica.id()), "only a voter campaigns");
         let turns = Turns {
             place: (after_the_fit + ranks.iter().filter(|other| **other < own).count()) as u32,
             live_voters: ranks.len() as u32,
