@@ -55,7 +55,7 @@ pub enum Directory {
     /// It was never replaced, or has been refilled since.
     #[default]
     Filled,
-    /// A peer has seen a later state of it.
+    /// It was restored, or a peer has seen a later state of it.
     Outdated,
     /// The node has joined its cluster without any data.
     Empty,

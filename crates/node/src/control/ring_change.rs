@@ -3,6 +3,7 @@
 
 mod awaited;
 mod founding;
+mod losses;
 mod machines;
 mod moving;
 mod pin;

@@ -30,6 +30,7 @@ mod witness;
 
 use annulus_causality::Instant;
 use annulus_coordinator::EventKind;
+use annulus_membership::Directory;
 use annulus_storage::EngineError;
 use bytes::Bytes;
 
@@ -167,6 +168,9 @@ impl Store {
             replica,
         };
         store.durable.begin_incarnation(store.replica.log().last_batch() + 1);
+        if cluster.vouches.waits_after_restore() {
+            store.set_directory(directory.max(Directory::Outdated));
+        }
         store.hint_timer.schedule(cluster.now());
         if let Some(topology) = cluster.topology() {
             store.set_layout(topology)?;

@@ -194,3 +194,21 @@ fn a_new_owner_does_not_rely_on_an_empty_one_while_another_is_down() {
     world.advance(60 * SECOND);
     assert_eq!(read(&mut world, stale).unwrap(), ["new"]);
 }
+
+#[test]
+fn a_restored_directory_counts_too_although_no_peer_contradicts_it() {
+    let mut world = World::formed(3);
+    let [restored, empty, stale] = ["n1", "n2", "n3"].map(id);
+    world.advance(2 * SECOND);
+    world.kill(stale);
+    world.advance(10 * SECOND);
+    let backup = copy(&world, restored);
+    world.put(restored, "k", "new", None, Options::default()).unwrap();
+    [restored, empty].into_iter().for_each(|node| world.kill(node));
+    put_back(&world, restored, backup);
+    crate::restored::start_restored(&mut world, &[restored]);
+    start_empty(&mut world, &[empty]);
+    for node in world.nodes() {
+        assert_eq!(read(&mut world, node), None);
+    }
+}

@@ -121,9 +121,16 @@ impl Store {
         }
     }
 
-    /// A directory is refilled once it has its partitions, and a leader's decisions. A new node owns no partition.
+    /// A directory is refilled once it has a leader's decisions, and all that the other owners of its partitions have. A new node owns none.
     pub(crate) fn end_refill_if_done(&mut self, cluster: &Cluster) {
-        if self.recovery.directory != Directory::Filled && cluster.is_current() && self.recovering(cluster).is_empty() {
+        if self.recovery.directory == Directory::Filled || !cluster.is_current() {
+            return;
+        }
+        let is_whole = |partition| self.confirmation.is_confirmed(partition) && !self.replica.is_recovering(partition);
+        let lacking = cluster
+            .ring
+            .partitions_where(|partition| cluster.ring.owns(partition) && !is_whole(partition));
+        if lacking.is_empty() {
             self.set_directory(Directory::Filled);
         }
     }
