@@ -329,6 +329,15 @@ pub(crate) fn decode_topology(bytes: &[u8]) -> Result<Topology, RingError> {
     })
 }
 
+/// Entries in another order would encode to other bytes.
+fn insert_last<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) -> Result<(), RingError> {
+    if map.last_key_value().is_some_and(|(last, _)| *last >= key) {
+        return Err(RingError::Regions);
+    }
+    map.insert(key, value);
+    Ok(())
+}
+
 struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -530,12 +539,15 @@ impl<'a> Reader<'a> {
                 let [number] = self.array()?;
                 copies.push((region, number));
             }
+            if !copies.is_sorted_by(|earlier, later| earlier.0 < later.0) {
+                return Err(RingError::Regions);
+            }
             let mut regions = Regions::new(copies, home).map_err(|_| RingError::Regions)?;
             if let Some(bucket) = bucket {
                 regions = regions.reserve(Bucket::parse(bucket).map_err(|_| RingError::Regions)?);
             }
             let placement = Placement::numbered(number & !RESERVED).and_then(|declared| declared.with_branch(branch));
-            definitions.insert(placement.ok_or(RingError::Regions)?, regions);
+            insert_last(&mut definitions, placement.ok_or(RingError::Regions)?, regions)?;
         }
         let mut rings = BTreeMap::new();
         let [count] = self.array()?;
@@ -546,7 +558,7 @@ impl<'a> Reader<'a> {
                 FORMAT => self.ring()?,
                 _ => return Err(RingError::Regions),
             };
-            rings.insert(region, ring);
+            insert_last(&mut rings, region, ring)?;
         }
         if definitions.is_empty() {
             return Err(RingError::Regions);

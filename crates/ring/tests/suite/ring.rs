@@ -153,3 +153,15 @@ fn a_bucket_with_smaller_n_falls_back_to_the_remaining_owners_first() {
     assert_eq!(list.fallbacks[..2], ring.owners(7)[1..]);
     assert!(list.is_owner(ring.owners(7)[0]) && !list.is_owner(ring.owners(7)[1]));
 }
+
+#[test]
+fn regions_are_decoded_only_in_the_order_in_which_they_are_encoded() {
+    let with = |first: &[u8], second: &[u8]| {
+        let head = b"\x04\x01\0\0\0\0\0\0\0\x01\x01\0\0\0\x01\0\0\0\x01\0\x02n0\x02eu\x01e\x64\0\0\0";
+        let placement = b"\x01\x3a\0\x02";
+        Ring::decode(&[head, &placement[..], first, second, b"\0\0\0"].concat())
+    };
+    let (asia, us) = (b"\x04asia\x02", b"\x02us\x02");
+    assert!(with(asia, us).is_ok());
+    assert_eq!(with(us, asia).unwrap_err(), RingError::Regions);
+}
